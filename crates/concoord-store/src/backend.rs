@@ -88,7 +88,8 @@ pub trait BackendView: Send {
     /// Returns the record with that key.
     fn get(&self, table: TableId, key: &[u8]) -> Result<Option<Record>, StoreError>;
 
-    /// Visits the records of a table in order, from the key `start` on.
+    /// Calls `visit` for each record of a table in ascending order of keys, from the key `start`
+    /// on.
     fn scan(
         &self,
         table: TableId,
@@ -104,7 +105,7 @@ pub trait BackendView: Send {
         visit: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
     ) -> Result<(), StoreError>;
 
-    /// Visits the keys of a table that are less than `stop`, the greatest first.
+    /// Calls `visit` for each key of a table that is less than `stop`, in descending order.
     fn keys_before(
         &self,
         table: TableId,

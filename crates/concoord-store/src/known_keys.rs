@@ -1,4 +1,6 @@
-//! Remembers all keys in some ranges of each table. That answers listings, and tells that a key is absent.
+//! A cache of which keys exist in a table. For some ranges of keys, called *spans*, the cache knows
+//! every key. So within a span it can list keys, or tell that a key does not exist, without reading
+//! the store.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -7,20 +9,24 @@ use bytes::Bytes;
 
 use crate::key_range::KeyRange;
 
-/// A span that grows to this many keys is split. An insertion moves the keys after it.
+/// A span (a cached range of keys) is split in two when it reaches this many keys. That keeps
+/// insertions fast, since each insertion shifts the later keys of its span.
 const SPAN_KEYS_MAX: usize = 128;
 
-/// The memory of a key besides its bytes, with spare room in its span.
+/// The estimated memory that a cached key needs in addition to its own bytes. This includes the
+/// unused capacity of the vector that holds the key.
 const KEY_BYTES: usize = 56;
 
-/// The memory of a span besides its keys and its ends.
+/// The estimated memory that a span needs in addition to its keys and its two bounds.
 const SPAN_BYTES: usize = 200;
 
-/// A range whose keys are all known.
+/// A range of keys for which the cache knows every existing key. The range ends before `stop`, and
+/// its start is its key in `KnownKeys::spans`.
 struct Span {
     stop: Bytes,
     keys: Vec<Box<[u8]>>,
-    /// Whether it was used since the eviction has last passed it.
+    /// Whether the span was used since [`KnownKeys::evict`] last looked at it. A used span is not
+    /// evicted in that pass.
     is_used: bool,
 }
 
@@ -39,30 +45,33 @@ impl Span {
     }
 }
 
-/// The known ranges of one table.
+/// The cache for one table: the ranges of keys in which all existing keys are known.
 #[derive(Default)]
 pub(crate) struct KnownKeys {
-    /// By their least keys. They don't overlap.
+    /// The cached ranges, each under the key at which it starts. The ranges don't overlap.
     spans: BTreeMap<Bytes, Span>,
     bytes: usize,
-    /// Where the eviction continues.
+    /// The key at which the next search for a span to evict starts. This is the "hand" of the clock
+    /// algorithm for caches.
     hand: Bytes,
 }
 
 impl KnownKeys {
-    /// Returns the estimated memory.
+    /// Returns an estimate of the memory that this cache uses, in bytes.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Returns whether there is a record with this key, if that is known.
+    /// Returns whether a record with this key exists, or `None` if the key is outside all cached
+    /// ranges.
     pub(crate) fn has(&mut self, key: &[u8]) -> Option<bool> {
         let (_, span) = self.span_of(key)?;
         span.is_used = true;
         Some(span.position(key).is_ok())
     }
 
-    /// Follows the change of a record. Returns what [`Self::has`] has said before.
+    /// Updates the cache after a record was written (`exists` is true) or deleted. Returns whether
+    /// the record existed before, or `None` if the key is outside all cached ranges.
     pub(crate) fn follow(&mut self, key: &[u8], exists: bool) -> Option<bool> {
         let (_, span) = self.span_of(key)?;
         let position = span.position(key);
@@ -86,15 +95,18 @@ impl KnownKeys {
         Some(position.is_ok())
     }
 
-    /// Forgets the span of a key.
+    /// Drops the cached range that contains this key, if there is such a range.
     pub(crate) fn forget(&mut self, key: &[u8]) {
         if let Some(start) = self.span_of(key).map(|(start, _)| start.clone()) {
             self.remove(&start);
         }
     }
 
-    /// Passes the first `count` keys of a range to `take`, in parts that are each in ascending order.
-    /// Returns the rest of the range if it begins with unknown keys, and more are wanted.
+    /// Lists up to `count` keys of `range` from the cache, in the direction of the range. `take` is
+    /// called with one slice of keys for each span, and each slice is in ascending order.
+    ///
+    /// If the listing reaches keys that are not cached before it has `count` keys, this returns the
+    /// remaining range, which the caller must read from the store. Otherwise it returns `None`.
     pub(crate) fn walk(
         &mut self,
         range: &KeyRange,
@@ -125,7 +137,8 @@ impl KnownKeys {
         None
     }
 
-    /// Extends a range in its direction, as far as the keys are unknown.
+    /// Returns `range` with its far end extended up to the next cached range, or to the end of the
+    /// table. The caller can then read ahead without reading keys that are already cached.
     pub(crate) fn widened(&self, range: &KeyRange) -> KeyRange {
         let mut wide = range.clone();
         if range.is_reverse {
@@ -140,7 +153,8 @@ impl KnownKeys {
         wide
     }
 
-    /// Notes that a range has just these keys, which are in its direction.
+    /// Caches the fact that `keys` are all the keys that exist in `range`. They must be sorted in
+    /// the direction of the range.
     pub(crate) fn learn(&mut self, range: &KeyRange, keys: &[Bytes]) {
         self.split_at(&range.start);
         self.split_at(&range.stop);
@@ -149,7 +163,8 @@ impl KnownKeys {
             self.remove(&start);
         }
         let mut ascending: Vec<_> = range.order(keys.iter()).map(|key| Box::from(&**key)).collect();
-        // The ends of a range may be parts of something large.
+        // Copy the bounds. They may be slices of a large buffer, which the cache would otherwise
+        // keep alive.
         let mut stop = Bytes::copy_from_slice(&range.stop);
         while ascending.len() >= SPAN_KEYS_MAX {
             let last = ascending.split_off(ascending.len() - SPAN_KEYS_MAX / 2);
@@ -164,7 +179,8 @@ impl KnownKeys {
         );
     }
 
-    /// Forgets one span, if there is any. Those that were used lately are passed over once.
+    /// Drops one cached range to free memory, unless the cache is empty. A range that was used
+    /// recently is skipped once (the clock algorithm).
     pub(crate) fn evict(&mut self) {
         while !self.spans.is_empty() {
             let Some((start, span)) = self.spans.range_mut::<Bytes, _>(&self.hand..).next() else {
@@ -185,12 +201,14 @@ impl KnownKeys {
         self.spans.range_mut::<[u8], _>(up_to_key).next_back().filter(|(_, it)| *key < *it.stop)
     }
 
-    /// Returns the span that has the last keys before this one.
+    /// Returns the cached range that covers the keys just below `key`. A listing in reverse order
+    /// continues there.
     fn span_before(&mut self, key: &Bytes) -> Option<(&Bytes, &mut Span)> {
         self.spans.range_mut::<Bytes, _>(..key).next_back().filter(|(_, it)| *key <= it.stop)
     }
 
-    /// Makes sure that no span has keys on both sides of this one.
+    /// Splits the cached range that contains `key` in two, so that the second range starts at
+    /// `key`.
     fn split_at(&mut self, key: &[u8]) {
         let start = self.span_of(key).map(|(start, _)| start.clone());
         let Some(start) = start.filter(|start| start != key) else { return };

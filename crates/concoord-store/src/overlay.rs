@@ -1,4 +1,9 @@
-//! The records as a worker sees them: those of the store, and its changes that are not there yet.
+//! The worker's view of the records: the contents of the store, overlaid with the worker's own
+//! changes that have not reached the store yet.
+//!
+//! At each checkpoint, the worker *hands over* its changes to the replica, which writes them to the
+//! store. The overlay keeps those changes until it learns that the store has them. It also caches
+//! which keys exist in some ranges (see `known_keys.rs`), to save requests to the store.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -9,45 +14,53 @@ use crate::changes::{Changes, NamedChanges, Versioned};
 use crate::key_range::KeyRange;
 use crate::known_keys::KnownKeys;
 
-/// While a listing finds only deleted keys, it asks the store for ever more, up to so many.
+/// The most keys that a listing requests from the store in a follow-up request. If many of the
+/// stored keys turn out to be deleted by unsaved changes, the listing asks again for more keys each
+/// time, up to this limit.
 const ROUND_KEYS_MAX: usize = 4096;
 
-/// A shorter listing that must ask the store gets so many keys, for later ones.
+/// When a short listing must ask the store, it reads ahead and caches this many keys, so that later
+/// listings nearby need no request.
 const WIDE_KEYS: usize = 32;
 
-/// Once the known keys fill their memory, most of those would be forgotten unused. Then only one of so
-/// many listings gets them.
+/// When the cache of keys is nearly full, only one in this many cache misses reads ahead. Most keys
+/// that are read ahead would then be evicted before they are used.
 const LISTINGS_PER_WIDE: u32 = 8;
 
-/// A longer listing is not remembered, since it would push out many short ones.
+/// A listing of more keys than this is not cached, because it would evict the results of many short
+/// listings.
 const LEARNED_KEYS_MAX: usize = 1024;
 
-/// About the memory of a known key. One count remembers keys up to half of the memory for all.
+/// A rough estimate of the memory of one cached key. [`Overlay::skip`] uses the estimate to stop
+/// caching once its keys would fill half of the cache.
 const SKIPPED_KEY_BYTES: usize = 128;
 
-/// The keys that [`Overlay::skip`] has passed.
+/// The result of [`Overlay::skip`]: how many keys it has counted, and where it has stopped.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Skipped {
-    /// How many there are.
+    /// The number of keys that were counted.
     pub count: usize,
-    /// The last one, in the direction of the range.
+    /// The last key that was counted, in the direction of the range; `None` if there was no key.
     pub last: Option<Bytes>,
 }
 
-/// What [`Overlay::set`] has replaced.
+/// The state of a record before a call of [`Overlay::set`]. Pass it to [`Overlay::undo`] to revert
+/// that call.
 pub struct Replaced {
     change: Option<Option<Versioned>>,
-    /// Whether the record existed, if that was known.
+    /// Whether the record existed before the change; `None` if the cache of keys did not know.
     existed: Option<bool>,
 }
 
-/// Reads the latest records of a store, by the names of their tables.
+/// The store below an [`Overlay`]. Each method reads the latest records of the table with the given
+/// name.
 #[expect(clippy::missing_errors_doc, reason = "each method fails if the store can't be read")]
 pub trait Source {
-    /// Returns the records with the first of these keys: at least one, and all if they are small.
+    /// Returns the record for each key, or `None` for a key without a record. If the records are
+    /// large, the result may cover only the first keys, but always at least one key.
     fn get(&mut self, table: &str, keys: &[Bytes]) -> io::Result<Vec<Option<Versioned>>>;
 
-    /// See [`Reader::keys_in`](crate::Reader::keys_in).
+    /// Returns the first `count` keys of a range, like [`Reader::keys_in`](crate::Reader::keys_in).
     fn keys(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>>;
 
     /// Returns for each of these keys whether it has a record.
@@ -56,23 +69,27 @@ pub trait Source {
     }
 }
 
-/// Changes on top of a store. The store may take them at any moment: what is read stays the same.
+/// A store together with changes that it does not contain yet. Reads see the changes. The store may
+/// receive the changes at any moment, which does not affect the results of reads.
 pub struct Overlay<S> {
     source: S,
-    /// The changes that were handed over, with the numbers of their checkpoints, the oldest first.
+    /// The changes that were sent to the replica for a checkpoint, but may not be in the store yet.
+    /// Each has the number of its checkpoint, and the oldest comes first.
     handed_over: VecDeque<(u64, NamedChanges)>,
-    /// The changes since.
+    /// The changes that were made since the last checkpoint, and have not been sent to the replica.
     current: NamedChanges,
-    /// For each table, some of the keys as they are with all changes.
+    /// For each table, a cache of the keys that exist in some ranges. The cache reflects the
+    /// unsaved changes, too.
     known: BTreeMap<String, KnownKeys>,
     known_bytes_max: usize,
-    /// How often keys were not known.
+    /// Counts the cache misses that could have read ahead, so that a full cache can let only some
+    /// of them do so.
     misses: u32,
 }
 
 #[expect(clippy::missing_errors_doc, reason = "reads fail if the source does")]
 impl<S: Source> Overlay<S> {
-    /// Starts without changes.
+    /// Creates an overlay on `source`, with no changes and without a cache of keys.
     pub fn new(source: S) -> Self {
         Self {
             source,
@@ -84,19 +101,22 @@ impl<S: Source> Overlay<S> {
         }
     }
 
-    /// Lets it remember ranges of keys, in about this much memory. Other changes of the store
-    /// than its own must then add or delete no key, unless [`Self::reset`] follows.
+    /// Enables the cache of keys, and limits it to about `known_bytes_max` bytes.
+    ///
+    /// The cache sees only the changes that are made through this overlay. If anything else adds or
+    /// deletes keys in the store, call [`Self::reset`] afterwards.
     #[must_use]
     pub fn remembering(self, known_bytes_max: usize) -> Self {
         Self { known_bytes_max, ..self }
     }
 
-    /// Returns the memory of the keys that it remembers.
+    /// Returns the estimated memory of the cache of keys, in bytes.
     pub fn known_bytes(&self) -> usize {
         self.known.values().map(KnownKeys::bytes).sum()
     }
 
-    /// Sets a record, or deletes it.
+    /// Writes a record, or deletes it if `record` is `None`. Returns what [`Self::undo`] needs to
+    /// revert this change.
     pub fn set(&mut self, table: &str, key: Bytes, record: Option<Versioned>) -> Replaced {
         let existed = self.known.get_mut(table).and_then(|it| it.follow(&key, record.is_some()));
         if existed == Some(false) {
@@ -105,7 +125,8 @@ impl<S: Source> Overlay<S> {
         Replaced { change: self.current.of(table).records.insert(key, record), existed }
     }
 
-    /// Undoes the last change of a record. That must not have been handed over.
+    /// Reverts the last [`Self::set`] of a record. This is allowed only if [`Self::hand_over`] has
+    /// not been called since that change.
     pub fn undo(&mut self, table: &str, key: Bytes, Replaced { change, existed }: Replaced) {
         if let Some(known) = self.known.get_mut(table) {
             match existed {
@@ -120,17 +141,19 @@ impl<S: Source> Overlay<S> {
         };
     }
 
-    /// Returns the changes that were not handed over.
+    /// Returns the changes that were made since the last call of [`Self::hand_over`].
     pub const fn changes(&self) -> &NamedChanges {
         &self.current
     }
 
-    /// These changes were handed over, for the checkpoint with that number.
+    /// Notes that the current changes were sent to the replica for the checkpoint with this number.
+    /// They stay visible to reads until [`Self::stored`] confirms that the store has them.
     pub fn hand_over(&mut self, checkpoint: u64) {
         self.handed_over.push_back((checkpoint, std::mem::take(&mut self.current)));
     }
 
-    /// The last changes that were handed over have not arrived.
+    /// Reverts the last [`Self::hand_over`], because its changes have not reached the replica. They
+    /// become part of the current changes again.
     pub fn take_back(&mut self) {
         if let Some((_, earlier)) = self.handed_over.pop_back() {
             let later = std::mem::replace(&mut self.current, earlier);
@@ -138,24 +161,29 @@ impl<S: Source> Overlay<S> {
         }
     }
 
-    /// Returns the store, without the changes.
+    /// Returns the underlying store. Reads from it don't see the changes in this overlay.
     pub const fn source(&mut self) -> &mut S {
         &mut self.source
     }
 
-    /// The store has all checkpoints up to that one.
+    /// Notes that the store now contains all checkpoints up to this number, and drops the overlay's
+    /// copies of their changes.
     pub fn stored(&mut self, checkpoint: u64) {
         self.handed_over.retain(|(number, _)| *number > checkpoint);
     }
 
-    /// Drops all changes.
+    /// Drops all changes and the cache of keys, so that reads see only the store.
     pub fn reset(&mut self) {
         self.handed_over.clear();
         self.current = NamedChanges::default();
         self.known.clear();
     }
 
-    /// Returns the patch after which the records are those of the store with only the `wanted` changes.
+    /// Computes the writes that would make this overlay show the store plus exactly the `wanted`
+    /// changes.
+    ///
+    /// The result sets each record in `wanted`, and resets every other record that this overlay has
+    /// changed to its stored value. It omits writes that the overlay already contains.
     pub fn patch_to(&mut self, mut wanted: NamedChanges) -> io::Result<NamedChanges> {
         let layers = self.handed_over.iter().map(|(_, changes)| changes).chain([&self.current]);
         for (table, own) in layers.flat_map(|layer| &layer.0) {
@@ -173,7 +201,8 @@ impl<S: Source> Overlay<S> {
         Ok(wanted)
     }
 
-    /// Returns the changes of a table, the oldest first.
+    /// Returns the unsaved changes of a table, oldest first: one set for each checkpoint that the
+    /// store may still lack, and then the current changes.
     fn layers(&self, table: &str) -> impl DoubleEndedIterator<Item = &Changes> {
         let all = self.handed_over.iter().map(|(_, changes)| changes).chain([&self.current]);
         all.filter_map(move |changes| changes.0.get(table))
@@ -183,14 +212,16 @@ impl<S: Source> Overlay<S> {
         self.layers(table).rev().find_map(|layer| layer.records.get(key)).cloned()
     }
 
-    /// See [`Source::get`].
+    /// Returns the records with these keys, including unsaved changes. As with [`Source::get`], the
+    /// result may cover only the first keys.
     pub fn get(&mut self, table: &str, keys: &[Bytes]) -> io::Result<Vec<Option<Versioned>>> {
         let at_hand: Vec<_> = keys.iter().map(|key| self.at_hand(table, key)).collect();
         let others = keys.iter().zip(&at_hand).filter(|(_, record)| record.is_none());
         let others: Vec<Bytes> = others.map(|(key, _)| key.clone()).collect();
         let stored =
             if others.is_empty() { Vec::new() } else { self.source.get(table, &others)? };
-        // The record is probably about to be created, and its neighbours may be next.
+        // A single missing record is probably about to be created, and records with nearby keys may
+        // follow. So cache the keys after it, which saves those lookups a request.
         if let [key] = &*others
             && let [None] = &*stored
             && self.may_read_wide()
@@ -201,13 +232,15 @@ impl<S: Source> Overlay<S> {
         Ok(at_hand.into_iter().map_while(|record| record.or_else(|| stored.next())).collect())
     }
 
-    /// Returns a record or its absence, unless only the store knows.
+    /// Looks up a record without asking the store. Returns `Some(None)` if the record is known not
+    /// to exist, and `None` if the store must be asked.
     fn at_hand(&mut self, table: &str, key: &[u8]) -> Option<Option<Versioned>> {
         let changed = self.changed(table, key);
         changed.or_else(|| (!self.known.get_mut(table)?.has(key)?).then_some(None))
     }
 
-    /// See [`Source::keys`].
+    /// Returns the first `count` keys of a range, including unsaved changes. Uses the cache of keys
+    /// as far as possible.
     pub fn keys(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>> {
         let mut found = Vec::new();
         let copy = |keys: &[Box<[u8]>]| {
@@ -228,7 +261,8 @@ impl<S: Source> Overlay<S> {
         Ok(found)
     }
 
-    /// Counts the first keys of a range, up to `count`. Known ones are counted a span at a time.
+    /// Counts the keys of a range, but stops after `count` keys. This is faster than listing them,
+    /// because a cached range of keys is counted as a whole.
     pub fn skip(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Skipped> {
         let mut skipped = Skipped::default();
         let mut rest = range.clone();
@@ -259,7 +293,8 @@ impl<S: Source> Overlay<S> {
         }
     }
 
-    /// See [`Source::has`]. It asks the store at most once.
+    /// Returns for each key whether it has a record, including unsaved changes. Sends at most one
+    /// request to the store.
     pub fn has(&mut self, table: &str, keys: &[Bytes]) -> io::Result<Vec<bool>> {
         let mut at_hand = Vec::with_capacity(keys.len());
         let mut others = Vec::new();
@@ -290,13 +325,14 @@ impl<S: Source> Overlay<S> {
         has_room || (self.known_bytes_max > 0 && self.misses.is_multiple_of(LISTINGS_PER_WIDE))
     }
 
-    /// As [`Self::learn`] for [`WIDE_KEYS`], which may also be keys that follow the range.
+    /// Reads ahead: reads and caches [`WIDE_KEYS`] keys from the beginning of `range` on. The
+    /// result may include keys beyond the end of the range.
     fn learn_wide(&mut self, table: &str, range: &KeyRange) -> io::Result<Vec<Bytes>> {
         let wide = self.known_of(table).widened(range);
         self.learn(table, &wide, WIDE_KEYS)
     }
 
-    /// Reads the first keys of a range, and remembers them.
+    /// Reads the first `count` keys of a range, adds them to the cache of keys, and returns them.
     fn learn(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>> {
         let keys = self.read_keys(table, range, count)?;
         let covered = match keys.last() {
@@ -316,12 +352,15 @@ impl<S: Source> Overlay<S> {
         }
     }
 
-    /// Merges the keys of the store with the changes.
+    /// Reads the first `count` keys of a range from the store, with the unsaved changes applied:
+    /// new keys are added, and deleted keys are left out. Does not use the cache of keys.
     fn read_keys(&mut self, table: &str, range: &KeyRange, count: usize) -> io::Result<Vec<Bytes>> {
         let (mut found, mut left, mut size) = (Vec::new(), Some(range.clone()), count);
         while let Some(range) = left.take().filter(|it| !it.is_empty() && found.len() < count) {
             let stored = self.source.keys(table, &range, size)?;
-            // The store or a layer may have more keys. The round ends where the first of them does.
+            // Each round looks at up to `size` keys from the store and from each set of changes.
+            // Any of these sources may have more keys. So the round can only cover the range up to
+            // the first point at which a source reaches that limit.
             let layers = self.layers(table).map(|layer| changes_in(layer, &range));
             let ends = layers.filter_map(|mut changes| Some(changes.nth(size - 1)?.0));
             let ends: BTreeSet<_> = ends.chain(stored.get(size - 1)).collect();

@@ -1,4 +1,5 @@
-//! Shows what a store would contain after some changes, without writing them.
+//! A read-only view that shows what the store would contain after some changes, without writing the
+//! changes.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ type Visitor<'a, T> = &'a mut dyn FnMut(&[u8], T) -> ControlFlow<()>;
 
 pub(crate) struct Preview {
     stored: Box<dyn BackendView>,
-    /// `None` for a deleted record.
+    /// The changed records of each table, by key. `None` stands for a deleted record.
     changed: BTreeMap<TableId, BTreeMap<Bytes, Option<Record>>>,
 }
 
@@ -23,7 +24,8 @@ impl Preview {
         Self { stored, changed: BTreeMap::new() }
     }
 
-    /// Changes single records of a table, and updates its summary.
+    /// Applies changes to this preview of a table, and updates `summary` to match. The changes must
+    /// put or delete single records, and not clear whole ranges.
     pub(crate) fn change(
         &mut self,
         table: TableId,
@@ -106,7 +108,12 @@ fn without_record<'a>((key, record): (&'a Bytes, &Option<Record>)) -> (&'a Bytes
     (key, record.as_ref().map(drop))
 }
 
-/// Visits the changes and what `scan_stored` finds. In both, each key is `earlier` than the next.
+/// Merges the changes with the stored entries that `scan_stored` produces, and calls `visit` for
+/// each resulting entry in order. A change replaces the stored entry with the same key, or hides it
+/// if the change is `None`.
+///
+/// Both inputs must have the same order: `earlier` is `Less` for ascending keys, and `Greater` for
+/// descending keys.
 fn merge<'a, T>(
     changes: impl Iterator<Item = (&'a Bytes, Option<T>)>,
     earlier: Ordering,
@@ -140,7 +147,9 @@ fn merge<'a, T>(
 mod tests {
     use crate::{Checkpoint, KeyRange, NamedChanges, Store, Table, Tables, View};
 
-    /// Each key is absent, stored, put or deleted, as the digits of `pattern` in base 6 say.
+    /// Returns the stored records and the changes for one test case with four keys. Each base-6
+    /// digit of `pattern` decides for one key whether it is stored, and whether it is then put,
+    /// deleted or left alone.
     fn stored_and_changed(pattern: u32) -> [NamedChanges; 2] {
         let [mut stored, mut changed] = <[NamedChanges; 2]>::default();
         for key in 0..4 {

@@ -13,10 +13,10 @@ use crate::changes::Versioned;
 use crate::key_range::{KeyRange, after};
 use crate::table::{Summary, Table, Tables, lock};
 
-/// A page has at most so many records.
+/// A page has at most this many records.
 const PAGE_RECORDS: usize = 1000;
 
-/// A page ends with the record that exceeds so many bytes.
+/// A page gets no further record once it has exceeded this many bytes.
 const PAGE_BYTES: usize = 1 << 20;
 
 /// Reads all tables as they were when it was opened. While it exists, the store can't reuse the
@@ -178,7 +178,8 @@ impl View {
         Ok(Some(record))
     }
 
-    /// Visits the records of the table with that name in order, from the key `start` on.
+    /// Calls `visit` for each record of the named table in ascending order of keys, from the key
+    /// `start` on.
     pub(crate) fn visit(
         &self,
         name: &str,
@@ -217,8 +218,9 @@ impl View {
     }
 }
 
-/// Reads each record of a table once, in any order. A checksum does not tell whether a record is the
-/// last one that was written. The sum over all records does.
+/// Reads each record of a table once, in any order, and can then check that no write was lost. A
+/// record's own checksum can't show that the record is outdated, but the sum over all records of
+/// the table does.
 pub struct WholeTable<'a> {
     view: &'a View,
     name: &'a str,

@@ -1,19 +1,23 @@
-//! Finds the records in which a *copy* of some tables differs from their *original* in another store,
-//! and makes the copy equal.
+//! Compares tables in two stores, and repairs one side without transferring whole tables. The
+//! *original* is the side that counts as correct. The *copy* is the side that is made equal to it.
 //!
-//! The copy asks, and the original answers. Both read a view, so their stores may change meanwhile.
+//! The copy sends questions, and the original answers them. Each side reads from a fixed view of
+//! its store, so both stores may be written meanwhile.
 //!
-//! 1. [`Search`] asks for the hashes of ranges of keys, and divides each range whose hash differs from
-//!    its own. A hundred differences in a million records take about 200 kB. Each side reads the table
-//!    once. If the copy suspects certain keys, it asks only for their hashes.
-//! 2. [`Patch`] asks for the records that the search has found, and collects them as changes.
+//! 1. [`Search`] finds the keys whose records differ. It asks the original for the hashes of ranges
+//!    of keys, and subdivides each range whose hash differs from the copy's hash. Each side reads
+//!    the table once, and finding a hundred differences among a million records transfers about 200
+//!    kB. If only certain keys can differ, the search asks only for the hashes of their records.
+//! 2. [`Patch`] fetches the differing records from the original, and collects them as changes for
+//!    the copy.
 //!
 //! # Invariants
 //!
-//! - Each question, each answer and the work for them has a limit, however large the tables are.
-//! - The original compares a table that it has read whole with its summary. So it passes on no table
-//!   that has lost a write.
-//! - A patch is complete only if it gives the copy the summaries of the original.
+//! - The size of each question and answer, and the work to produce it, is limited, however large
+//!   the tables are.
+//! - After the original has read a whole table, it checks the records against the table's
+//!   [`Summary`], which has their checksums. So a table that has lost a write is not passed on.
+//! - A patch completes only if it gives each table of the copy the same summary as the original.
 
 mod original;
 mod patch;
@@ -31,16 +35,20 @@ pub use self::search::{Search, Searching};
 use crate::backend::{Record, StoreError};
 use crate::table::Summary;
 
-/// A question or an answer ends with the item that exceeds so many bytes.
+/// The approximate size limit of a question or an answer. No further item is added once a message
+/// has reached this many bytes.
 pub const MESSAGE_BYTES: usize = 256 << 10;
 
-/// The original reads at most about so many records for one answer.
+/// To limit the work for one answer, the answering store stops after it has read about this many
+/// records.
 const READ_RECORDS: usize = 32 << 10;
 
-/// The original reads at most about so many bytes for one answer.
+/// To limit the work for one answer, the answering store stops after it has read about this many
+/// bytes.
 pub const READ_BYTES: usize = 16 << 20;
 
-/// What a copy asks about a table.
+/// A request about one table, from the store that is being compared or repaired (the copy) to the
+/// store that counts as correct (the original).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
     table: String,
@@ -49,31 +57,34 @@ pub struct Question {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Subject {
-    /// Divide these spans into ranges.
+    /// Asks the original to divide each of these spans of keys into smaller ranges, and to return a
+    /// hash for each range.
     Ranges(Vec<Span>),
-    /// Return the hashes of these records.
+    /// Asks for the hash of the record with each of these keys.
     Hashes(Vec<Bytes>),
-    /// Return these records, and the first one from this offset of its value on.
+    /// Asks for the records with these keys. The number is how many bytes of the first record's
+    /// value have already arrived, so the answer continues from there.
     Records(Vec<Bytes>, u64),
 }
 
-/// The answer for the first few items of a question.
+/// The original's answer to a [`Question`]. To limit its size, the answer may cover only the first
+/// items of the question. The copy then asks again for the rest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer(Content);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Content {
     Ranges(Vec<Division>),
-    /// An absent record has the hash 0.
+    /// The hash of each requested record, or 0 if the record does not exist.
     Hashes(Vec<u64>),
     Records(Vec<Option<Piece>>),
 }
 
-/// The keys from `start` on that are less than `stop`.
+/// A range of keys that still has to be compared: from `start` (inclusive) to `stop` (exclusive).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Span {
     start: Bytes,
-    /// `None` for the end of the table.
+    /// `None` if the span extends to the end of the table.
     stop: Option<Bytes>,
     level: Level,
 }
@@ -88,17 +99,19 @@ impl Span {
     }
 }
 
-/// How finely a span is divided.
+/// The size of the ranges into which a span of keys is divided. A range whose hashes differ is
+/// divided again at the next finer level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Level {
-    /// The span is the rest of the table.
+    /// The first level, with the largest ranges. A span of this level extends to the end of the
+    /// table.
     Coarse,
     Fine,
     Single,
 }
 
 impl Level {
-    /// Returns how many records a range has at most.
+    /// Returns the maximum number of records in one range at this level.
     const fn records(self) -> usize {
         match self {
             Self::Coarse => 1024,
@@ -108,24 +121,27 @@ impl Level {
     }
 }
 
-/// The consecutive ranges of a span.
+/// The original's answer for one span of keys: the consecutive ranges into which it has divided the
+/// span.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Division {
     ranges: Vec<Range>,
-    /// Whether the span has no further record. Only the last division of an answer may be incomplete.
+    /// Whether `ranges` covers all records of the span. It is false if the answer has reached its
+    /// limit first, which can happen only in the last division of an answer.
     is_complete: bool,
 }
 
-/// The records after the previous range, up to a key.
+/// A run of consecutive records of the original. It begins after the previous range, and ends with
+/// the key `last`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Range {
     last: Bytes,
-    /// The sum of their hashes.
+    /// The sum of the hashes of all records in the range.
     #[serde(with = "postcard::fixint::le")]
     hash: u64,
 }
 
-/// A record, or a part of a large one.
+/// A record in an answer. A large record is sent as several pieces, in consecutive answers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Piece {
     version: u64,
@@ -136,16 +152,19 @@ struct Piece {
 /// Why a search or a patch can't continue.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReconcileError {
-    /// The answer does not fit the question.
+    /// The other replica's answer does not match the question that was asked.
     #[error("the other replica has sent an invalid answer")]
     InvalidAnswer,
-    /// The store of the copy has failed.
+    /// Reading or writing the local store has failed.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
 
-/// By how much the hashes in one summary exceed those in another. Offsets of single records add up to
-/// the offset of their table.
+/// The difference between the checksums of two versions of a table: the sums in one [`Summary`]
+/// minus the sums in the other.
+///
+/// A summary adds up the hashes of its records. So the offsets that single differing records cause
+/// add up to the offset of the whole table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Offset {
     digest: u64,
@@ -153,7 +172,7 @@ pub struct Offset {
 }
 
 impl Offset {
-    /// Returns the offset of a copy from its original.
+    /// Returns the checksums of `copy` minus the checksums of `original`.
     #[must_use]
     pub const fn between(copy: &Summary, original: &Summary) -> Self {
         Self {
@@ -172,7 +191,7 @@ impl std::iter::Sum for Offset {
     }
 }
 
-/// Returns the first keys, as many as fit into a message.
+/// Returns as many keys from the beginning of `keys` as fit into one question.
 pub fn first_keys<'a>(keys: impl IntoIterator<Item = &'a Bytes>) -> Vec<Bytes> {
     let mut first = Vec::new();
     let mut bytes = 0;

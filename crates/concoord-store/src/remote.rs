@@ -15,7 +15,7 @@ use crate::overlay::Source;
 use crate::reader::Reader;
 use crate::table::Table;
 
-/// An answer ends with the record that exceeds so many bytes.
+/// An answer gets no further record once it has exceeded this many bytes.
 const ANSWER_BYTES: usize = 4 << 20;
 
 /// A request of the reader.
@@ -72,7 +72,7 @@ impl Request {
     }
 }
 
-/// Returns the next so many bytes of a socket.
+/// A function that reads exactly the given number of bytes from a socket.
 pub type ReadBytes = fn(&mut dyn Read, u64) -> io::Result<Bytes>;
 
 /// The reader's end of the socket.

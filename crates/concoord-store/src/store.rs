@@ -127,12 +127,13 @@ impl Store {
         Ok(Self(Arc::new(Shared { backend: Box::new(backend), writer: Mutex::new(writer) })))
     }
 
-    /// Opens a reader of the last write. It does not wait for one that is in progress.
+    /// Opens a reader that sees the store as of the last finished write. It does not wait for a
+    /// write that is in progress.
     pub fn reader(&self) -> Result<Reader, StoreError> {
         Ok(Reader(Mutex::new(self.0.backend.view()?)))
     }
 
-    /// Returns the bytes that all records take on disk, also those of drafts.
+    /// Returns the bytes that all records take on disk, including the records of drafts.
     pub fn disk_bytes(&self) -> Result<u64, StoreError> {
         self.0.backend.view()?.disk_bytes()
     }
@@ -142,7 +143,8 @@ impl Store {
         self.head_and(|_| {})
     }
 
-    /// Returns the state of the last checkpoint, and shows its tables to `visit` before any later write.
+    /// Returns the state of the last checkpoint, like [`Self::head`]. Also calls `visit` with the
+    /// tables of that checkpoint, while no write can change them.
     pub(crate) fn head_and(&self, visit: impl FnOnce(&Tables)) -> Result<Option<Head>, StoreError> {
         let writer = lock(&self.0.writer);
         let Some(Checkpoint { index, term, state, tables, .. }) = writer.head.clone() else {

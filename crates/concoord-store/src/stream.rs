@@ -153,7 +153,7 @@ impl Export {
 /// Why a stream can't be imported.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    /// The bytes are not those of an [`Export`].
+    /// The bytes are not a complete and valid stream from an [`Export`].
     #[error("its records are incomplete or invalid")]
     Invalid,
     /// The store can't take them.

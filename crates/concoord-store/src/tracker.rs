@@ -11,10 +11,12 @@ use crate::reader::View;
 use crate::store::{Head, Store, Summaries};
 use crate::table::{Follower, Summary, TableState, Writes};
 
-/// Beyond so many changed keys, a table counts as new. That limits the memory.
+/// If more than this many keys of a table have changed, the tracker forgets them, and treats the
+/// whole table as new. This limits the tracker's memory.
 const KEYS_MAX: usize = 2_000_000;
 
-/// A new table remembers what was written between so many of the last heads.
+/// For a table that counts as new, the tracker remembers the written keys for this many of the
+/// latest heads (checkpoints that it has seen). [`Tracker::continue_from`] uses these keys.
 const RECENT_HEADS: usize = 4;
 
 /// Knows what has changed since the last head that was [confirmed](Tracker::confirm). Before the first
@@ -105,7 +107,8 @@ impl Tracker {
         self.0.values().any(|it| it.changed.as_ref().is_none_or(|keys| !keys.is_empty()))
     }
 
-    /// Visits the table, the key and the record of each change. A deleted key has no record.
+    /// Calls `visit` with the table, the key and the record of each change. A deleted key has no
+    /// record.
     ///
     /// # Errors
     /// If the view of the head can't be read, or `visit` fails.

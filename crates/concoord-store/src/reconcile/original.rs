@@ -1,4 +1,5 @@
-//! Answers the questions of one copy.
+//! The answering side of a comparison of two stores: it reads the tables that count as correct (the
+//! *original*), and answers the questions of one other store (the *copy*).
 
 use std::ops::ControlFlow;
 
@@ -12,17 +13,20 @@ use crate::backend::{Record, StoreError};
 use crate::reader::View;
 use crate::table::Summary;
 
-/// The tables that a copy compares itself with. It must get each question once, and in order.
+/// Answers the questions of one store that compares itself with these tables. It keeps state
+/// between questions, so it must get each question exactly once and in order.
 #[derive(Debug)]
 pub struct Original {
     view: View,
-    /// The summary of the records that the coarse ranges of the present table have covered.
+    /// The summary of the records that the first, coarse pass over the current table has read so
+    /// far. At the end of the table it must equal the stored summary, or else the table is damaged.
     covered: Summary,
-    /// The large record that is being sent in pieces.
+    /// The large record of which the last answer has sent only a part. It is kept so that the next
+    /// answer need not read it again.
     begun: Option<Record>,
 }
 
-/// What has been done for one answer.
+/// Counts the work that was done for one answer, so that the answer can end at a limit.
 #[derive(Default)]
 struct Effort {
     read_records: usize,
@@ -44,16 +48,17 @@ impl Effort {
 }
 
 impl Original {
-    /// Starts to answer from that view.
+    /// Creates the answering side of a comparison. All its answers come from this view of the
+    /// store.
     #[must_use]
     pub fn new(view: View) -> Self {
         Self { view, covered: Summary::default(), begun: None }
     }
 
-    /// Answers a question.
+    /// Answers a question, or only its first items if the answer reaches a limit.
     ///
     /// # Errors
-    /// If the records can't be read, or are not those that were written.
+    /// If the records can't be read, or don't match their checksums.
     pub fn answer(&mut self, Question { table, subject }: &Question) -> Result<Answer, StoreError> {
         Ok(Answer(match subject {
             Subject::Ranges(spans) => Content::Ranges(self.divide_all(table, spans)?),
@@ -158,7 +163,7 @@ impl Original {
     }
 }
 
-/// A range to which records are still added.
+/// Accumulates the hash and the last key of a [`Range`] while its records are being read.
 #[derive(Default)]
 struct OpenRange {
     records: usize,
@@ -174,7 +179,8 @@ impl OpenRange {
         self.hash = self.hash.wrapping_add(hash(key, record));
     }
 
-    /// Returns the range unless it is empty, and begins the next one.
+    /// Returns the finished range, or `None` if it has no records. Resets `self` for the next
+    /// range.
     fn close(&mut self) -> Option<Range> {
         let Self { records, last, hash } = std::mem::take(self);
         if records == 0 { None } else { Some(Range { last: last.into(), hash }) }

@@ -1,8 +1,11 @@
-//! Collects the changes that make a copy equal to its original.
+//! Collects the changes that make the local tables (the *copy*) equal to the tables of another
+//! store (the *original*).
 //!
-//! Few changes stay in memory, and one checkpoint writes them in place. If a table needs many, it is
-//! first copied to a draft, which takes them in small transactions. Either way the state of the store
-//! is untouched until that checkpoint.
+//! Usually there are few changes. They stay in memory, and one checkpoint writes them to the
+//! existing tables. A table that needs many changes is first copied to a *draft*, a table that is
+//! not yet part of the store's state. The changes are then written to the draft in small
+//! transactions, and the checkpoint replaces the table by the draft. In both cases, the state of
+//! the store does not change before that checkpoint.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,66 +21,77 @@ use crate::reader::View;
 use crate::store::{Store, Summaries};
 use crate::table::{Summary, Table, Tables};
 
-/// Changes of this size are written in place, by one transaction.
+/// Changes up to this total size stay in memory, and are written to the existing tables in one
+/// transaction. Larger changes are written to a new copy of their table (a draft).
 const IN_PLACE_BYTES: usize = if cfg!(test) { 64 << 10 } else { 16 << 20 };
 
-/// Approximate memory of a change, besides its key and its value.
+/// The approximate memory that a change needs in addition to its key and its value.
 const CHANGE_BYTES: usize = 160;
 
-/// The patch of all tables.
+/// Fetches the records in which the local tables differ from another store, one table after the
+/// other, and collects them as changes. Call [`Patch::advance`] until it returns
+/// [`Patching::Ended`].
 #[derive(Debug)]
 pub struct Patch {
     copy: View,
-    /// The tables that have yet to be patched, with the summaries of their originals.
+    /// The names of the tables that have not been started yet, each with the summary that the table
+    /// has in the other store.
     waiting: BTreeMap<String, Summary>,
     current: Option<TablePatch>,
-    /// The finished tables, and their changes.
+    /// The tables that are finished. `changes` has the changes that must still be written to them.
     tables: Tables,
     changes: NamedChanges,
-    /// The memory of those changes.
+    /// The estimated memory of `changes`.
     bytes: usize,
-    /// Beyond this memory, changes go to drafts.
+    /// Once the changes in memory exceed this size, the changes of the current table are written to
+    /// a new copy of that table (a draft).
     bytes_max: usize,
 }
 
-/// How a patch continues.
+/// The result of [`Patch::advance`], which tells the caller what to do next.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Patching {
-    /// It has done some work, and has more to do.
+    /// The patch has done some local work. Call [`Patch::advance`] again.
     Busy,
-    /// It needs the answer to this.
+    /// Send this question to the other store, and pass its answer to [`Patch::take_answer`].
     Ask(Question),
-    /// A checkpoint with these tables and changes makes the copy equal.
+    /// The patch is complete. Committing a checkpoint with these tables and changes makes the local
+    /// store equal to the other store.
     Ended(Tables, NamedChanges),
 }
 
 #[derive(Debug)]
 struct TablePatch {
     search: Search,
-    /// The keys whose records have yet to arrive.
+    /// The keys that are known to differ, and whose records must still be fetched from the
+    /// original.
     missing: VecDeque<Bytes>,
-    /// The beginning of the value of the first one.
+    /// The bytes of the record for the first key in `missing` that have arrived so far. A large
+    /// record arrives in several pieces.
     begun: Vec<u8>,
     changes: Changes,
     bytes: usize,
     target: Target,
-    /// The summary of the copy with all changes so far.
+    /// The summary that the local table would have with all changes collected so far. At the end it
+    /// must equal `wanted`, the summary of the original.
     patched: Summary,
     wanted: Summary,
 }
 
-/// Where the changes of a table go.
+/// Where the changes of a table are written: to the existing table, or to a draft, which is a new
+/// table that will replace it.
 #[derive(Debug)]
 enum Target {
     InPlace,
-    /// This draft has the records of the copy before that key.
+    /// The existing table is still being copied to this draft. The bytes are the key at which the
+    /// copying continues.
     Filling(Table, Vec<u8>),
     Draft(Table),
 }
 
 impl Patch {
-    /// Starts to patch a copy whose original has these summaries. The store must not change the copy
-    /// until the patch is written or dropped.
+    /// Starts a patch for the local tables in `copy`. `original` has the summaries of the tables in
+    /// the other store. The local tables must not change until the patch is committed or dropped.
     #[must_use]
     pub fn new(copy: View, original: Summaries) -> Self {
         Self {
@@ -91,16 +105,17 @@ impl Patch {
         }
     }
 
-    /// Keeps all changes in memory, and writes no drafts.
+    /// Makes the patch keep all changes in memory, however large they are, so that it writes
+    /// nothing to the store.
     #[must_use]
     pub fn in_memory(self) -> Self {
         Self { bytes_max: usize::MAX, ..self }
     }
 
-    /// Continues the patch.
+    /// Does the next piece of work, and returns what the caller must do next.
     ///
     /// # Errors
-    /// If the store of the copy is full or damaged.
+    /// If the local store is full or damaged.
     pub fn advance(&mut self, store: &Store) -> Result<Patching, StoreError> {
         let Some(current) = &mut self.current else { return Ok(self.begin_next_table()) };
         if self.bytes + current.bytes > self.bytes_max && current.bytes > 0 {
@@ -120,10 +135,10 @@ impl Patch {
         Ok(Patching::Busy)
     }
 
-    /// Takes the answer to the last question.
+    /// Processes the other store's answer to the question that [`Self::advance`] has last returned.
     ///
     /// # Errors
-    /// If the answer is invalid, or the copy can't be read.
+    /// If the answer is invalid, or the local store can't be read.
     pub fn take_answer(&mut self, answer: Answer) -> Result<(), ReconcileError> {
         let current = self.current.as_mut().ok_or(ReconcileError::InvalidAnswer)?;
         if current.missing.is_empty() {
@@ -166,7 +181,8 @@ impl Patch {
     fn end_table(&mut self) -> Result<(), StoreError> {
         let Some(ended) = self.current.take() else { return Ok(()) };
         let name = ended.search.table();
-        // The original has checked its own summary.
+        // The other store has already checked its records against its summary. So a mismatch here
+        // means that the local table is damaged.
         if ended.patched != ended.wanted {
             return Err(StoreError::other_records(name));
         }
@@ -189,7 +205,9 @@ impl Patch {
 }
 
 impl TablePatch {
-    /// Takes a piece of the first missing record; `None` if the original lacks that.
+    /// Adds a received piece to the record for the first key in `missing`. With the last piece, the
+    /// record becomes a change. `None` means that the original has no such record, so the local
+    /// record is deleted.
     fn add(&mut self, piece: Option<Piece>, copy: &View) -> Result<(), StoreError> {
         if let Some(piece) = &piece {
             self.begun.extend_from_slice(&piece.bytes);
@@ -212,7 +230,9 @@ impl TablePatch {
         Ok(())
     }
 
-    /// Writes the next page of the copy to the draft, or else the changes.
+    /// Does one step of moving the changes out of memory into a draft, a new table that will
+    /// replace the local table. The first steps copy the local table to the draft, one page each.
+    /// Later steps write the collected changes.
     fn write_draft(&mut self, copy: &View, store: &Store) -> Result<(), StoreError> {
         let name = self.search.table().to_owned();
         let write = |draft: &Table, changes: Changes| {

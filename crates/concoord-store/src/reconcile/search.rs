@@ -1,4 +1,5 @@
-//! Finds the keys whose records differ between a copy of a table and its original.
+//! Finds the keys whose records differ between a local table (the *copy*) and the same table in
+//! another store (the *original*).
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -13,31 +14,35 @@ use crate::backend::StoreError;
 use crate::key_range::after;
 use crate::reader::View;
 
-/// How many keys that only the copy has are listed at once.
+/// One step of the search reports at most this many keys that exist only in the local table.
 const SURPLUS_KEYS: usize = 4096;
 
-/// The search in one table.
+/// The search for differing records in one table. Call [`Search::advance`] until it returns
+/// [`Searching::Ended`].
 #[derive(Debug)]
 pub struct Search {
     copy: View,
     table: String,
-    /// The spans that the original has yet to divide. The finer ones come first, so that there are few.
+    /// The spans of keys for which the other store must still send hashes. Subdivided spans go to
+    /// the front, so that the search is depth-first and this queue stays short.
     spans: VecDeque<Span>,
-    /// The spans in which the original has no record.
+    /// The spans of keys in which the other store has no record. Every local key in these spans is
+    /// a difference.
     surplus: Vec<Span>,
-    /// The keys whose hashes have yet to be compared.
+    /// The single keys whose hashes must still be compared with the other store.
     suspects: VecDeque<Bytes>,
     found: Vec<Bytes>,
 }
 
-/// How a search continues.
+/// The result of [`Search::advance`], which tells the caller what to do next.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Searching {
-    /// The records with these keys differ, or only one side has them. There may be none.
+    /// The records with these keys differ, or exist in only one of the stores. The list may be
+    /// empty. Call [`Search::advance`] again for more keys.
     Found(Vec<Bytes>),
-    /// The search needs the answer to this.
+    /// Send this question to the other store, and pass its answer to [`Search::take_answer`].
     Ask(Question),
-    /// It has found all keys.
+    /// The search is complete: all differing keys have been reported.
     Ended,
 }
 
@@ -49,7 +54,7 @@ impl Search {
         Self { spans: [all].into(), ..Self::among(copy, table, Vec::new()) }
     }
 
-    /// Starts a search among these keys.
+    /// Starts a search that compares only the records with these keys.
     #[must_use]
     pub fn among(copy: View, table: &str, keys: Vec<Bytes>) -> Self {
         Self {
@@ -68,10 +73,10 @@ impl Search {
         &self.table
     }
 
-    /// Continues the search.
+    /// Does the next step of the search, and returns what the caller must do next.
     ///
     /// # Errors
-    /// If the copy can't be read.
+    /// If the local store can't be read.
     pub fn advance(&mut self) -> Result<Searching, StoreError> {
         if !self.found.is_empty() {
             return Ok(Searching::Found(std::mem::take(&mut self.found)));
@@ -89,10 +94,10 @@ impl Search {
         Ok(Searching::Ask(Question { table: self.table.clone(), subject }))
     }
 
-    /// Takes the answer to the last question.
+    /// Processes the other store's answer to the question that [`Self::advance`] has last returned.
     ///
     /// # Errors
-    /// If the answer is invalid, or the copy can't be read.
+    /// If the answer is invalid, or the local store can't be read.
     pub fn take_answer(&mut self, Answer(content): Answer) -> Result<(), ReconcileError> {
         match content {
             Content::Hashes(hashes) if (1..=self.suspects.len()).contains(&hashes.len()) => {
@@ -136,7 +141,9 @@ impl Search {
         Ok(())
     }
 
-    /// Compares the ranges of a span. Adds the parts that must be divided again to `finer`.
+    /// Compares the other store's hashes for the ranges of one span with the local records. Adds
+    /// the parts of the span that need another question to `finer`: ranges that differ, and any
+    /// rest that the answer did not cover.
     fn compare_ranges(
         &mut self,
         mut rest: Span,
@@ -170,7 +177,9 @@ impl Search {
         Ok(())
     }
 
-    /// The original has only the last key of that range, whose record has this hash.
+    /// Handles a differing range in which the other store has exactly one record, with the key
+    /// `last` and the hash `theirs`. All other local keys in the range are differences, and `last`
+    /// is one if its local hash differs.
     fn separate(&mut self, range: Span, last: Bytes, theirs: u64) -> Result<(), StoreError> {
         self.surplus.push(Span { stop: Some(last.clone()), ..range });
         let record = self.copy.record(&self.table, &last)?;
@@ -180,7 +189,9 @@ impl Search {
         Ok(())
     }
 
-    /// Returns the hash of a range in the copy; `None` if that has too many records to be equal.
+    /// Returns the hash of the local records in a range. Returns `None` without reading them all if
+    /// there are more records than the other store's range can have, since the ranges then differ
+    /// anyway.
     fn own_hash(&self, range: &Span) -> Result<Option<u64>, StoreError> {
         let mut sum = 0_u64;
         let mut records = 0;
@@ -198,7 +209,7 @@ impl Search {
         Ok(if records > range.level.records() { None } else { Some(sum) })
     }
 
-    /// Returns some of the keys that only the copy has.
+    /// Returns the next batch of local keys from the spans in which the other store has no record.
     fn list_surplus(&mut self) -> Result<Vec<Bytes>, StoreError> {
         let mut keys = Vec::new();
         while keys.len() < SURPLUS_KEYS

@@ -38,7 +38,7 @@ fn size(message: &impl Serialize) -> usize {
     bytes
 }
 
-/// Patches the copy. Returns the bytes of all messages.
+/// Makes the store `copy` equal to `original`. Returns the total size of all questions and answers.
 fn repair(copy: &Store, original: View) -> Result<usize, ReconcileError> {
     let before = view(copy);
     let mut patch = Patch::new(before.clone(), original.summaries());
@@ -115,7 +115,7 @@ fn tables_that_need_several_answers_become_equal() {
 }
 
 #[test]
-fn large_records_travel_in_pieces() {
+fn large_records_are_sent_in_pieces() {
     let mut theirs = numbered(0..10);
     for (key, bytes) in [("a", MESSAGE_BYTES), ("b", 1), ("c", 5 * MESSAGE_BYTES + 3), ("d", 0)] {
         theirs.insert(key.into(), (0..bytes).map(|at| (at % 251) as u8).collect());
@@ -149,7 +149,8 @@ fn search_among_keys_looks_at_no_others() {
     assert_eq!(found, [b"o0000000", b"o0000006"]);
 }
 
-/// Returns a view whose summary says that it has one more record.
+/// Returns a view of a table that seems to have lost a write: its summary counts a record that the
+/// table does not contain.
 fn with_lost_write(records: &Records) -> View {
     let mut view = view(&store_with(records));
     view.summaries.get_mut(TABLE).unwrap().add(b"lost", &Record::new(b"lost", 1, Bytes::new()));
