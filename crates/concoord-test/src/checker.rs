@@ -113,7 +113,7 @@ impl Search {
                 self.best = position.clone();
             }
             // The position that is pushed last is tried first. Answered calls come before
-            // unanswered ones, and the one that ended first before the others.
+            // unanswered ones, and the call that ended first before the others.
             for next in self.after(&position) {
                 if self.seen.insert(next.clone()) {
                     stack.push(next);

@@ -46,7 +46,7 @@ pub const CHANGED: &str = "changed";
 /// If the folder of the test contains a file with this name, each checkpoint crashes the worker.
 pub const DIES_OF_CHECKPOINT: &str = "dies_of_checkpoint";
 
-/// Besides its total, the object has so many records that never change. The method `intact` reads
+/// Besides its total, the object has this many records that never change. The method `intact` reads
 /// them from the store, and counts those that are right.
 pub const BALLAST_RECORDS: usize = 256;
 

@@ -63,7 +63,8 @@ pub enum Anomaly {
         line: usize,
         item: i64,
     },
-    /// The item came without the one that its transaction had appended before it.
+    /// A read has seen this item, but not the item that the same transaction had appended before
+    /// it.
     MisplacedItem {
         line: usize,
         item: i64,

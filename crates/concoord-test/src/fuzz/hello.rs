@@ -39,7 +39,7 @@ pub fn status() -> Status {
     replica(2).0.status()
 }
 
-/// Returns a replica that looks for its old cluster, one that joins, or a member.
+/// Returns a replica that looks for its old cluster, a replica that joins, or a member.
 fn replica(phase: u8) -> (Replica, u32) {
     let joins = Config { bootstrap: vec![member(9, false).address], ..config(1, false) };
     let (config, ticks) = match phase % 3 {
