@@ -62,7 +62,8 @@ impl Opened {
         let files = Patient { files, interrupt, report: Box::new(note_delay) };
         if listing.points().is_empty() {
             return Err(Failure::failed(format!(
-                "{location} can't be read: it is no backup file, and has no point of an archive"
+                "{location} can't be read: it is neither a backup file nor an archive that contains \
+                 a backup. Name a file from `concoord snapshot save`, or the replicas' --archive"
             )));
         }
         Ok(Self { location, files, keys: key_file.and_then(keys_in), listing })

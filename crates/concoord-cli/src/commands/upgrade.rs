@@ -510,7 +510,7 @@ fn upgrade(client: &Client, request: &UpgradeRequest) -> Result<(), Failure> {
         } else if request.options.direction != Direction::Forward {
             "Nothing was rolled back. If the earlier code needs an edit, install it by an upgrade."
         } else {
-            "The cluster continues with its previous code."
+            "This upgrade was not installed, so it has changed neither the code nor the objects."
         };
         let text = format!("{reason}\n{state}");
         return Err(Failure::new(Exit::Refused, text));

@@ -92,18 +92,20 @@ pub(crate) fn refuse_empty_cluster(config: &ReplicaConfig) -> Result<(), Failure
         return Ok(());
     };
     let advice = format!(
-        "If all replicas have lost their data, stop one, and run `concoord snapshot restore \
-         {location} --pause-jobs --no-serve` with its address and data folder. A new cluster needs \
-         another archive"
+        "Only if all replicas of that cluster have lost their data: stop one replica, and run \
+         `concoord snapshot restore {location} --pause-jobs --no-serve` with its address and data \
+         folder. To start a new cluster instead, give it an empty archive"
     );
     if !config.founders.is_empty() {
         note(format!(
-            "The archive belongs to a cluster, so this replica waits to join it. {advice}."
+            "The archive has the data of an existing cluster, so this replica waits to join that \
+             cluster. This is normal for a new or replaced host. {advice}."
         ));
     } else if config.restore.is_none() && config.bootstrap.is_empty() && config.join_names.is_none()
     {
         return Err(Failure::usage(format!(
-            "the archive belongs to a cluster: join it with -b. {advice}"
+            "this archive has the data of an existing cluster. To join that cluster, pass its \
+             addresses with -b. {advice}"
         )));
     }
     Ok(())

@@ -47,13 +47,14 @@ pub(crate) fn to_line(archives: &Archives<'_>) -> Option<String> {
     let mut parts = vec![match *lag {
         None => format!("ARCHIVE STOPPED  no leader uploads to {url}"),
         Some(Duration::ZERO) => format!("archive: {url} has all changes"),
-        Some(lag) => {
-            let label = if lag > 3 * *interval { "ARCHIVE LATE " } else { "archive:" };
-            format!(
-                "{label} {url} lacks the changes of at least the last {}",
-                in_words(lag.as_secs())
-            )
-        }
+        Some(lag) if lag > 3 * *interval => format!(
+            "ARCHIVE LATE  {url} lacks the changes of at least the last {}",
+            in_words(lag.as_secs())
+        ),
+        Some(lag) => format!(
+            "archive: {url} is on schedule, and its next upload adds the changes of the last {}",
+            in_words(lag.as_secs())
+        ),
     }];
     parts.extend(archives.iter().filter_map(|(address, archive)| match archive {
         None => Some(format!("{address} lacks --archive")),

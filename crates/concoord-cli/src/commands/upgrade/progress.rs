@@ -67,11 +67,11 @@ fn sum(status: &MigrationStatus, count: fn(&ClassProgress) -> u64) -> u64 {
 
 fn line(done: u64, total: u64, taken: Duration) -> String {
     let rest = match (taken.as_secs_f64() * (total - done) as f64 / done as f64).ceil() as u64 {
-        0 => "now those that have changed meanwhile".into(),
-        seconds @ ..120 => format!("about {seconds} s left"),
-        seconds => format!("about {} minutes left", seconds.div_ceil(60)),
+        0 => "Now migrating the records that calls have changed meanwhile".into(),
+        seconds @ ..120 => format!("At this speed, the rest takes about {seconds} s"),
+        seconds => format!("At this speed, the rest takes about {} minutes", seconds.div_ceil(60)),
     };
-    format!("{} of {} records migrated, {rest}", grouped(done), grouped(total))
+    format!("Migrated {} of {} records. {rest}.", grouped(done), grouped(total))
 }
 
 /// Names each class that was migrated, and why. The replicas don't examine what a renaming affects.
@@ -97,7 +97,10 @@ mod tests {
     #[test]
     fn time_left_follows_the_speed_so_far() {
         let after_10_s = |done| line(done, 100_000, Duration::from_secs(10));
-        assert_eq!(after_10_s(25_000), "25 000 of 100 000 records migrated, about 30 s left");
-        assert!(after_10_s(1000).ends_with("about 17 minutes left"));
+        assert_eq!(
+            after_10_s(25_000),
+            "Migrated 25 000 of 100 000 records. At this speed, the rest takes about 30 s."
+        );
+        assert!(after_10_s(1000).ends_with("about 17 minutes."));
     }
 }

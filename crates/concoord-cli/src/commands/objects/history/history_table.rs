@@ -1,6 +1,7 @@
 //! Prints records of the history: as a table that can continue, or as JSON Lines.
 
 use concoord::history::{Act, Kept, Kind, Page, Record, Status};
+use concoord::transport::is_folder_address;
 use concoord::{ObjectName, Value};
 use concoord_core::builtin::repr;
 use concoord_json::record_to_json;
@@ -82,7 +83,10 @@ impl Printer {
     pub(super) fn conclude(&self, page: &Page) {
         let none = if self.has_printed { "" } else { "No records. " };
         let since = self.local(page.complete_since_ms).strftime("%F %T %Z");
-        note(format!("{none}The history of {} is complete since {since}.", page.replica));
+        // The address of a folder's replica is made up, and means nothing to the user.
+        let is_folder = page.replica.parse().is_ok_and(is_folder_address);
+        let owner = if is_folder { "this folder" } else { page.replica.as_str() };
+        note(format!("{none}The history of {owner} is complete since {since}."));
         if let Some(until) = page.complete_until_ms {
             let until = self.local(until).strftime("%F %T %Z");
             note(format!(
