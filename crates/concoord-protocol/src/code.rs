@@ -257,6 +257,6 @@ pub enum UpgradeError {
          then repeat the command"
     )]
     Overtaken,
-    #[error("it was a rehearsal, and has succeeded")]
+    #[error("it was only a rehearsal (--rehearse), and found no problem")]
     Rehearsed,
 }

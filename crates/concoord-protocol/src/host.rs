@@ -99,7 +99,8 @@ impl fmt::Display for HostFault {
         match self {
             Self::WorkerBehind(time) => write!(
                 f,
-                "its worker is slower than the others or has just started, and is {} behind",
+                "its worker is slower than the others, or is still catching up after a start or a \
+                 repair: it is {} behind",
                 Rounded(*time)
             ),
             Self::SlowWorker(factor) => {
