@@ -72,7 +72,12 @@ impl Statistics {
             self.lines.entry(unit.method_name()).or_insert_with(|| (Instant::now(), 0));
         *count += 1;
         let is_large = matches!(unit.kind, UnitKind::Saving | UnitKind::Undo);
-        let advice = if is_large { ": split the object" } else { "" };
+        let advice = if is_large {
+            ". If the object is large, split it into smaller objects. Otherwise the host was \
+             probably overloaded"
+        } else {
+            ""
+        };
         let limit =
             if *count == LINES_MAX { " (no further such line for up to a minute)" } else { "" };
         if *count <= LINES_MAX {

@@ -39,7 +39,10 @@ _STARTS_MAX = 5
 _REASON = re.compile(rb"^concoord: ", re.MULTILINE)
 """Matches the start of the line in which the `concoord` command explains why it failed."""
 
-_REPLICA_ADVICE = "give the replica another --python."
+_REPLICA_ADVICE = (
+    "install it, or name a Python that has it with --python. When you restore a backup, "
+    "`-o MODULE` migrates it to your local code instead."
+)
 _FOLDER_ADVICE = (
     "install it again. To switch to other versions after that, save a backup with `concoord "
     "snapshot save FILE -b FOLDER`, install the other versions, and run `concoord snapshot restore "

@@ -121,7 +121,10 @@ impl Process {
             };
             reasons.push(format!("{} can't run the code: {reason}", program(command)));
         }
-        let advice = "If a version or package is missing, give the replica another --python.";
+        // `_client/folder/launcher.py` replaces the text after "missing, " by advice for a folder.
+        let advice = "If a version or package is missing, install it, or name a Python that has it \
+                      with --python. When you restore a backup, `-o MODULE` migrates it to your \
+                      local code instead.";
         reasons.push(advice.into());
         if differs_by_patches {
             let advice = "A cluster accepts other patch releases after an upgrade with \
