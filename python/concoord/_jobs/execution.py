@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from concoord._base import tracebacks
 from concoord._client import tracing
 from concoord._client.blocking import finish
-from concoord._jobs import attempt_end, failures, siblings, step_threads, strands
+from concoord._jobs import attempt_end, failures, step_threads, strands
 from concoord._jobs.attempt_end import Answer
 from concoord._jobs.fit import MisfitError, check_binding, read_arguments
 from concoord._jobs.job import AsyncJob, BaseJob, Job
@@ -130,14 +130,13 @@ async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseExceptio
     async def main() -> tuple[Any, BaseException | None]:
         scheduler.main = asyncio.current_task()
         try:
-            with strands.owning(None), run.siblings.watching():
+            with strands.owning(None):
                 return await awaitable, None
         except BaseException as error:
             return None, error
         finally:
             run.end()
 
-    siblings.watch_tasks()
     scheduler = run.lease.scheduler = LoopScheduler()
     try:
         ending = await asyncio.shield(main())

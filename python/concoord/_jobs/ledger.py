@@ -122,10 +122,8 @@ class Try:
     """These three count the beginnings and ends of all tries."""
     handles: set[Try] = dataclasses.field(default_factory=set)
     """The failures in whose `except` or `finally` block it was asked for."""
-    call: Site = ()
-    """Where its asker has asked for it."""
     site: Site = ()
-    """In a strict task, `call` behind the code that has started its asker, if that is known."""
+    """In a strict task, where it was asked for, behind the code that has started its asker."""
     function: object = None
     """See `sites.identity`."""
     nth: int = 0

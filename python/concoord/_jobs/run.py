@@ -21,10 +21,10 @@ import time
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from concoord._client import tracing
-from concoord._jobs import branches, failures, siblings, sites, step_threads, strands
+from concoord._jobs import branches, failures, sites, step_threads, strands
 from concoord._jobs.branches import Ending, Race
 from concoord._jobs.lease import JobLease, Phase, log
-from concoord._jobs.ledger import Ledger, Role, Strand, Strictness, Try
+from concoord._jobs.ledger import Asker, Ledger, Role, Strand, Strictness, Try
 from concoord._jobs.losers import Losers
 from concoord._jobs.scheduler import LoopScheduler
 from concoord._jobs.values import encoded_result, read_stored, value_of
@@ -95,7 +95,6 @@ class Run:
         self.threads = step_threads.StepThreads(self._hand_over)
         self.losers = Losers()
         self.strands = strands.Strands()
-        self.siblings = siblings.Siblings(self.ledger, self.strands, self.warn)
         self.time_limit = time_limit
         self.objection: Objection | None = None
         self.races: dict[Try, Race] = {}
@@ -257,13 +256,14 @@ class Run:
         if self.is_strict and self.is_in_loop:
             step.group = self.ledger.group_of(step)
         step.handles = self.ledger.handled()
-        step.call = self._shared(sites.current())
-        if self.is_strict:
-            step.site = self._shared(self.strands.starter_of(step.asker) + step.call)
+        site = self._site_of(step.asker)
+        step.site = self._sites.setdefault(site, site)
         return step
 
-    def _shared(self, site: sites.Site) -> sites.Site:
-        return self._sites.setdefault(site, site)
+    def _site_of(self, asker: Asker) -> sites.Site:
+        if not self.is_strict:
+            return ()
+        return self.strands.starter_of(asker) + sites.current()
 
     def _hand_over(
         self, _pool: object, submit: step_threads.Submit, work: step_threads.Work
@@ -271,14 +271,13 @@ class Run:
         """Submit work for a pool. It stays a part of its step and its branch."""
 
         def follow() -> Any:
-            with strands.following(strand), siblings.following(path):
+            with strands.following(strand):
                 return work()
 
         self._has_used_pool = True
         step = self.strands.enclosing_step
-        site = self.strands.starter_of(self.strands.asker()) + sites.current()
+        site = self._site_of(self.strands.asker())
         strand = Strand(step, is_pooled=True, site=site)
-        path = self.siblings.new_path()
         branch = branches.current.get()
         context = contextvars.copy_context()
         future = submit(functools.partial(context.run, follow) if branch else follow)
@@ -292,9 +291,6 @@ class Run:
         """Return the stored outcome of a step, or else the one that `produce` gives it."""
         stored = step.outcome
         value = None
-        for reaction in self.siblings.note_ask(step):
-            if stored or self.lease.phase is Phase.WORKING or self.is_in_step:
-                self.siblings.warn_of_begun(reaction)
         try:
             error = await (self._replay(step, stored) if stored else produce(step))
             if error is None and step.outcome:
@@ -308,8 +304,6 @@ class Run:
         # A wait that has timed out keeps its name, as a step with a result does.
         has_ended = step.outcome is not None and step.outcome.failed_try is None
         self.ledger.end(step, None if has_ended else error)
-        if step.error is not None and step.outcome:
-            self.siblings.note_failure(step)
         if isinstance(error, JobInterrupted) and self.lease.phase >= Phase.INTERRUPTED:
             await self._interrupt()
         return Ending(value, error)
@@ -397,9 +391,6 @@ class Run:
         # Before the check, since another thread may end the attempt right after it.
         step.has_begun = lease.phase < Phase.INTERRUPTED and not branches.has_lost()
         await self.check()
-        if self.siblings.warn_of(step):
-            await self.flush()
-            await self.check()
 
     async def conclude(
         self, step: Try, ending: bytes | BaseException, given_up: Mapping[str, int]
