@@ -12,7 +12,7 @@ import pytest
 from support.local_tasks import deploy, done, either, flaky, jobs, local, raise_all  # noqa: F401
 
 from concoord._client.blocking import finish
-from concoord._jobs import rehearsal
+from concoord._jobs import trial_replay
 from concoord.exception import JobFailedError
 
 ITEMS = "abc"
@@ -21,7 +21,7 @@ STEPS = [f"{verb} {item}" for item in ITEMS for verb in ("fetch", "store")]
 
 @pytest.fixture(autouse=True)
 def _impatient():
-    with patch.object(rehearsal, "PATIENCE_SECONDS", 0.2):
+    with patch.object(trial_replay, "PATIENCE_SECONDS", 0.2):
         yield
 
 

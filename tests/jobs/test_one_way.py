@@ -19,7 +19,7 @@ from support.local_tasks import raise_all
 
 from concoord import Caller
 from concoord._client.blocking import finish
-from concoord._jobs import attempt_end, branches, lease, ledger, races, rehearsal, run, scheduler
+from concoord._jobs import attempt_end, branches, lease, ledger, races, run, scheduler, trial_replay
 from concoord._jobs.lease import JobLease, Phase
 from concoord.exception import CallTimeoutError, FatalJobError, JobFailedError
 from concoord.proxy.jobs import Jobs
@@ -429,13 +429,13 @@ class World:
         patch.setattr(JobLease, "_call", disturbed)
         patch.setattr(self.local._client, "call", lossy)
         patch.setattr(lease, "RETRY_SECONDS", 0)
-        for module in () if self.is_async else (run, races, rehearsal):
-            patch.setattr(module, "GLANCE_SECONDS", 0.002)
+        for module in () if self.is_async else (run, races, trial_replay):
+            patch.setattr(module, "CHECK_SECONDS", 0.002)
         if self.is_harmless:
-            patch.setattr(rehearsal, "PATIENCE_SECONDS", 30)
+            patch.setattr(trial_replay, "PATIENCE_SECONDS", 30)
         elif not self.is_async:
-            patch.setattr(rehearsal, "PATIENCE_SECONDS", 0.05)
-            patch.setattr(rehearsal, "LEAD_SECONDS_MAX", 0.05)
+            patch.setattr(trial_replay, "PATIENCE_SECONDS", 0.05)
+            patch.setattr(trial_replay, "LEAD_SECONDS_MAX", 0.05)
         deaths = 0
         with self.local, contextlib.closing(Loop()) as loop:
             self.handle = self.jobs.start("main")
@@ -565,7 +565,7 @@ def test_refund_that_is_taken_for_other_work_is_found(is_async, doubt):
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_async", [False, True])
-def test_rehearsal_that_holds_no_step_is_found(monkeypatch, is_async):
+def test_trial_replay_that_holds_no_step_is_found(monkeypatch, is_async):
     def blind(*args):
         found = question(*args)
         return found and found._replace(held=set())

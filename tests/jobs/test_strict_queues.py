@@ -15,7 +15,7 @@ import pytest
 from support.local_tasks import deploy, done, either, flaky, local, raise_all  # noqa: F401
 
 from concoord import Caller
-from concoord._jobs import rehearsal
+from concoord._jobs import trial_replay
 from concoord._jobs.lease import Phase
 from concoord.exception import JobFailedError
 from concoord.proxy.jobs import Jobs
@@ -28,7 +28,7 @@ def jobs():
 
 def check_final(jobs, task, ship):
     with (
-        patch.object(rehearsal, "PATIENCE_SECONDS", 0.5),
+        patch.object(trial_replay, "PATIENCE_SECONDS", 0.5),
         pytest.raises(JobFailedError, match=r"ship' is final, since '(all/)?refund'") as raised,
     ):
         deploy(jobs, task).start().result()
@@ -39,7 +39,7 @@ def check_final(jobs, task, ship):
 
 def check_retried(jobs, task):
     handle = deploy(jobs, task).start()
-    with patch.object(rehearsal, "PATIENCE_SECONDS", 30):
+    with patch.object(trial_replay, "PATIENCE_SECONDS", 30):
         handle.result()
     assert not jobs.show(handle.id)["warnings"]
 
@@ -58,8 +58,8 @@ async def plan_that_grows(job, ship):
 
 async def after_a_time_out(job, ship):
     shipping = asyncio.ensure_future(job.step("ship", ship))
-    if isinstance(job._run, rehearsal.Rehearsal):
-        while job._run._idle_seconds < rehearsal.IDLE_SECONDS:
+    if isinstance(job._run, trial_replay.TrialReplay):
+        while job._run._idle_seconds < trial_replay.IDLE_SECONDS:
             await asyncio.wait([shipping], timeout=0.01)
     else:
         await asyncio.wait([shipping])
@@ -259,7 +259,7 @@ def test_refund_of_an_earlier_run_counts_if_the_task_raises_before_it(jobs, loca
     local.objects.end_session()
     local.objects.caller = Caller(session=2)
     with (
-        patch.object(rehearsal, "LEAD_SECONDS_MAX", 0.3),
+        patch.object(trial_replay, "LEAD_SECONDS_MAX", 0.3),
         pytest.raises(JobFailedError, match=r"ship' is final, since '(all/)?refund'"),
     ):
         handle.result()

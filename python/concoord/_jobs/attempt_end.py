@@ -73,26 +73,26 @@ class AttemptEnd(NamedTuple):
     warning: str | None = None
 
 
-class _Link(enum.Enum):
+class _Evidence(enum.Enum):
     """How plain it is that a later step reacts to a failure."""
 
     CERTAIN = enum.auto()
     LIKELY = enum.auto()
     """The code that has asked for it has got the failure, or has started the failed work."""
     POSSIBLE = enum.auto()
-    TURN = enum.auto()
+    LATER_ITERATION = enum.auto()
     """It is in a later turn of the loop that has asked for the failed step."""
     SKIPPED = enum.auto()
     """It is from an earlier run, and this one has not reached it."""
 
 
-class _Sequel(NamedTuple):
+class _LaterStep(NamedTuple):
     """A step that has begun after a failure."""
 
     failure: Try
     step: Ask
     kind: str
-    link: _Link
+    evidence: _Evidence
     races: set[str]
     within: Try | None = None
     """The step whose function has asked for it, if the failure is inside of that, too."""
@@ -110,16 +110,20 @@ def question(ledger: Ledger, error: BaseException) -> Question | None:
         return None
     causes = failures.causes(error, is_strict=True)
     candidates = _candidates(ledger, causes)
-    sequels = [it for it in _sequels(ledger, candidates) if it.link is not _Link.TURN]
-    final = {it.failure for it in sequels if it.link is _Link.CERTAIN}
-    doubts = [it for it in sequels if it.failure not in final and it.within is None]
+    later_steps = [
+        it
+        for it in _later_steps(ledger, candidates)
+        if it.evidence is not _Evidence.LATER_ITERATION
+    ]
+    final = {it.failure for it in later_steps if it.evidence is _Evidence.CERTAIN}
+    doubts = [it for it in later_steps if it.failure not in final and it.within is None]
     if not doubts or any(id(it.error) in causes for it in final):
         return None
     return Question(
         held={it.outcome.key for it in _without(candidates, final) if it.outcome},
         wanted={it.step for it in doubts},
         races={race for it in doubts for race in it.races},
-        concerns_earlier_run=any(it.link is _Link.SKIPPED for it in doubts),
+        concerns_earlier_run=any(it.evidence is _Evidence.SKIPPED for it in doubts),
     )
 
 
@@ -128,8 +132,8 @@ def judge(ledger: Ledger, error: BaseException, answer: Answer) -> AttemptEnd:
     is_strict = ledger.strictness.is_strict
     causes = failures.causes(error, is_strict=is_strict)
     candidates = _candidates(ledger, causes)
-    sequels = list(_sequels(ledger, candidates))
-    reactions = _reactions(sequels, ledger.strictness, answer if is_strict else None)
+    later_steps = list(_later_steps(ledger, candidates))
+    reactions = _reactions(later_steps, ledger.strictness, answer if is_strict else None)
     retried = _without(candidates, set(reactions)) if is_strict else candidates
     failed = [it for it in ledger.failed if it.outcome and it.outcome.failed_try is not None]
     keys = [it.outcome.key for it in failed if it in retried and it.outcome]
@@ -150,7 +154,7 @@ def judge(ledger: Ledger, error: BaseException, answer: Answer) -> AttemptEnd:
         reason += f"Give the failed step retries with job.step_with, or use {RETRY}"
         return AttemptEnd(keys, is_fatal=True, advice=reason)
     advice = None
-    doubts = [it for it in sequels if it.failure in retried] if is_strict else []
+    doubts = [it for it in later_steps if it.failure in retried] if is_strict else []
     warning = (
         _timed(doubts, answer.delayed) or _unproven(doubts) or _batched(doubts, answer.reached)
     )
@@ -172,10 +176,10 @@ def judge_try(ledger: Ledger, step: Try, error: BaseException) -> TryEnd:
         return TryEnd([])
     is_strict = ledger.strictness.is_strict
     candidates = _candidates(ledger, failures.causes(error, is_strict=is_strict))
-    sequels = list(_sequels(ledger, candidates)) if is_strict else []
-    retried = _without(candidates, set(_reactions(sequels, ledger.strictness, None)))
+    later_steps = list(_later_steps(ledger, candidates)) if is_strict else []
+    retried = _without(candidates, set(_reactions(later_steps, ledger.strictness, None)))
     repeated = [it for it in inner if it in retried]
-    doubts = [it for it in sequels if it.failure in repeated]
+    doubts = [it for it in later_steps if it.failure in repeated]
     return TryEnd(repeated, _unproven(doubts) or _batched(doubts, None))
 
 
@@ -217,7 +221,7 @@ def _candidates(ledger: Ledger, causes: set[int]) -> set[Try]:
     return found
 
 
-def _sequels(ledger: Ledger, candidates: set[Try]) -> Iterator[_Sequel]:
+def _later_steps(ledger: Ledger, candidates: set[Try]) -> Iterator[_LaterStep]:
     """Yield the steps that may be reactions to these failures."""
 
     def ask_of(step: Try) -> Ask:
@@ -234,24 +238,26 @@ def _sequels(ledger: Ledger, candidates: set[Try]) -> Iterator[_Sequel]:
         if failure not in candidates or failure.is_hidden or not outcome:
             continue
         batch = Batch(failure, batches)
-        turns: set[tuple[int, object]] = set()
+        seen_in_loop: set[tuple[int, object]] = set()
         for step in begun:
             is_handler = failure in step.handles
-            work = id(step.site), step.function
-            if work in turns and step.asker == failure.asker and not is_handler:
+            work = id(step.stack), step.function
+            if work in seen_in_loop and step.asker == failure.asker and not is_handler:
                 continue  # one sequel stands for all turns
             is_repetition = step.name == failure.name and step in candidates
-            if is_repetition or not (link := _link(step, failure)):
+            if is_repetition or not (evidence := _evidence(step, failure)):
                 continue
             may_be_item = has_batches and outcome.kind == FAILURE and not is_handler
             item = batch.item_of(step) if may_be_item else None
             if item and step.asker == failure.asker:
-                link = _Link.TURN
-                turns.add(work)
+                evidence = _Evidence.LATER_ITERATION
+                seen_in_loop.add(work)
             within = _around(step, failure)
             first_ask = ask_of(item) if item else None
-            yield _Sequel(failure, ask_of(step), step.kind, link, step.races, within, first_ask)
-            if link is _Link.CERTAIN:
+            yield _LaterStep(
+                failure, ask_of(step), step.kind, evidence, step.races, within, first_ask
+            )
+            if evidence is _Evidence.CERTAIN:
                 break
         else:
             earlier = skipped if failure.may_be_outside else []
@@ -260,19 +266,19 @@ def _sequels(ledger: Ledger, candidates: set[Try]) -> Iterator[_Sequel]:
             for stored in (it for it in earlier if it.number > outcome.number):
                 ask = Ask(stored.name, stored.failed_try or 0)
                 races = {it for it in failure.races if stored.name.startswith(f"{it}/")}
-                yield _Sequel(failure, ask, stored.kind, _Link.SKIPPED, races)
+                yield _LaterStep(failure, ask, stored.kind, _Evidence.SKIPPED, races)
 
 
-def _link(step: Try, failure: Try) -> _Link | None:
+def _evidence(step: Try, failure: Try) -> _Evidence | None:
     # A task may ask for its next step before a cancellation has reached the last one.
     is_cancelled = failure.outcome is not None and failure.outcome.kind == CANCELLATION
     if failure in step.handles or (is_cancelled and step.asked < failure.ended < step.began):
-        return _Link.CERTAIN
+        return _Evidence.CERTAIN
     if step.asked < failure.ended or not _is_in_view(step, failure):
         return None
     if step.asker == failure.asker:
-        return _Link.CERTAIN if step.asker.is_owner else _Link.LIKELY
-    return _Link.LIKELY if step.asker.is_owner else _Link.POSSIBLE
+        return _Evidence.CERTAIN if step.asker.is_owner else _Evidence.LIKELY
+    return _Evidence.LIKELY if step.asker.is_owner else _Evidence.POSSIBLE
 
 
 def _is_in_view(step: Try, failure: Try) -> bool:
@@ -292,29 +298,31 @@ def _around(step: Try, failure: Try) -> Try | None:
 
 
 def _reactions(
-    sequels: list[_Sequel], strictness: Strictness, answer: Answer | None
+    later_steps: list[_LaterStep], strictness: Strictness, answer: Answer | None
 ) -> dict[Try, str]:
     """Return each failure that has a reaction, with the name of that step."""
     found: dict[Try, str] = {}
     reached = answer.reached if answer else None
     proven = answer.reached - answer.delayed if answer else set()
-    for each in sorted(sequels, key=lambda it: it.link.value):
+    for each in sorted(later_steps, key=lambda it: it.evidence.value):
         if strictness is Strictness.STRICT_QUEUE:
-            is_reaction = each.link is _Link.CERTAIN or bool(each.within) or each.step not in proven
+            is_reaction = (
+                each.evidence is _Evidence.CERTAIN or bool(each.within) or each.step not in proven
+            )
         elif each.is_in_batch(reached):
             is_reaction = False
         elif reached is None or each.within:
-            is_reaction = each.link in (_Link.CERTAIN, _Link.LIKELY)
+            is_reaction = each.evidence in (_Evidence.CERTAIN, _Evidence.LIKELY)
         else:
-            is_reaction = each.link is _Link.CERTAIN or each.step not in reached
+            is_reaction = each.evidence is _Evidence.CERTAIN or each.step not in reached
         if is_reaction:
             found.setdefault(each.failure, each.step.name)
     return found
 
 
-def _timed(sequels: list[_Sequel], delayed: set[Ask]) -> str | None:
+def _timed(later_steps: list[_LaterStep], delayed: set[Ask]) -> str | None:
     """Return the warning for a failure that runs again, although a time-out may stand in for it."""
-    for each in sequels:
+    for each in later_steps:
         if each.step in delayed and each.kind == STEP:
             return (
                 f"the step {each.failure.name!r} will run again, although {each.step.name!r} has "
@@ -325,9 +333,9 @@ def _timed(sequels: list[_Sequel], delayed: set[Ask]) -> str | None:
     return None
 
 
-def _unproven(sequels: Iterable[_Sequel]) -> str | None:
+def _unproven(later_steps: Iterable[_LaterStep]) -> str | None:
     """Return the warning for inner failures that run again without a rehearsal."""
-    for each in sequels:
+    for each in later_steps:
         if (
             each.within
             and not each.batch_item
@@ -342,9 +350,9 @@ def _unproven(sequels: Iterable[_Sequel]) -> str | None:
     return None
 
 
-def _batched(sequels: list[_Sequel], reached: set[Ask] | None) -> str | None:
+def _batched(later_steps: list[_LaterStep], reached: set[Ask] | None) -> str | None:
     """Return the warning for a failure that runs again, although its batch has gone on."""
-    for each in sequels:
+    for each in later_steps:
         if each.is_in_batch(reached) and each.kind != SLEEP:
             return (
                 f"the step {each.failure.name!r} will run again, since {each.step.name!r} looks "

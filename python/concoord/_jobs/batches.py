@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from concoord._jobs import sites
+from concoord._jobs import call_stacks
 from concoord.object._jobterms import SLEEP
 
 if TYPE_CHECKING:
     from concoord._jobs.ledger import Asker, Ledger, Try
 
-Work = tuple[sites.Site, object]
+Work = tuple[call_stacks.CallStack, object]
 """Where a step is asked for, and its function."""
 
 
@@ -42,8 +42,8 @@ class Batch:
         """Begin at the failure."""
         self._failure = failure
         self._batches = batches
-        self._loop = sites.loop_around(failure.site, failure.site)
-        self._turned: set[sites.Loop] = set()
+        self._loop = call_stacks.loop_around(failure.stack, failure.stack)
+        self._continued_loops: set[call_stacks.Loop] = set()
         """The loops that have gone on to another item."""
         self._items: dict[Asker, Try] = {}
         """The threads and asyncio tasks that work on one, with their first steps."""
@@ -53,23 +53,25 @@ class Batch:
         if step.asker in self._items:
             return self._items[step.asker]
         if self._repeats(step):
-            if loop := sites.loop_around(self._failure.site, step.site):
-                self._turned.add(loop)
+            if loop := call_stacks.loop_around(self._failure.stack, step.stack):
+                self._continued_loops.add(loop)
             if step in self._batches.first_steps and not step.asker.is_owner:
                 self._items[step.asker] = step
             return step
-        is_pause = step.kind == SLEEP and self._loop is not None and self._loop.has(step.site)
-        return step if is_pause or any(it.has(step.site) for it in self._turned) else None
+        is_pause = step.kind == SLEEP and self._loop is not None and self._loop.has(step.stack)
+        return step if is_pause or any(it.has(step.stack) for it in self._continued_loops) else None
 
     def _repeats(self, step: Try) -> bool:
         failure = self._failure
         # Another thread or task does not show whether a handler of the failure has started it.
-        is_comparable = step.asker == failure.asker or sites.is_up_to(step.site, failure.site)
+        is_comparable = step.asker == failure.asker or call_stacks.is_up_to(
+            step.stack, failure.stack
+        )
         if is_comparable and self._batches.is_usual(step, failure):
             return True
         # A `while` loop that calls other functions is rather a state machine.
-        return step.site == failure.site and self._loop is not None and self._loop.has_items
+        return step.stack == failure.stack and self._loop is not None and self._loop.has_items
 
 
 def _work_of(step: Try) -> Work:
-    return step.site, step.function
+    return step.stack, step.function

@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Any
 from concoord._base import tracebacks
 from concoord._client import tracing
 from concoord._client.blocking import finish
-from concoord._jobs import attempt_end, failures, step_threads, strands
+from concoord._jobs import attempt_end, failures, scopes, step_threads
 from concoord._jobs.attempt_end import Answer
 from concoord._jobs.fit import MisfitError, check_binding, read_arguments
 from concoord._jobs.job import AsyncJob, BaseJob, Job
 from concoord._jobs.lease import Phase, log
 from concoord._jobs.ledger import RUNS_AGAIN, Strictness
-from concoord._jobs.rehearsal import Rehearsal
 from concoord._jobs.run import Run, current
 from concoord._jobs.scheduler import LoopScheduler
+from concoord._jobs.trial_replay import TrialReplay
 from concoord._jobs.values import encoded_result
 from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
@@ -58,7 +58,7 @@ async def _call_in_thread(task: BaseTask, wait_for: WaitFor, run: Run) -> Outcom
     result = None
     try:
         with _around(task, run, job) as call:
-            with step_threads.stoppable(), strands.owning(None):
+            with step_threads.stoppable(), scopes.owning(None):
                 result = call()
             if inspect.isawaitable(result):
                 # A plain decorator has hidden an `async def`, which has not used its job yet.
@@ -113,7 +113,7 @@ def _around(task: BaseTask, run: Run, job: BaseJob) -> Iterator[Callable[[], Any
         try:
             yield lambda: task.function(job, *args, **kwargs)
         except BaseException as error:
-            if isinstance(run, Rehearsal):  # the hooks have seen the failure of this attempt
+            if isinstance(run, TrialReplay):  # the hooks have seen the failure of this attempt
                 raise run.lease.interruption() from None
             raised = error
             if isinstance(error, TypeError) and not is_of_2_1:
@@ -130,7 +130,7 @@ async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseExceptio
     async def main() -> tuple[Any, BaseException | None]:
         scheduler.main = asyncio.current_task()
         try:
-            with strands.owning(None):
+            with scopes.owning(None):
                 return await awaitable, None
         except BaseException as error:
             return None, error
@@ -172,15 +172,15 @@ async def _execute(run: Run, call_task: CallTask) -> None:
             await _fail(run, outcome, call_task)
 
 
-async def _hold_rehearsal(run: Run, error: BaseException, call_task: CallTask) -> Answer:
+async def _run_trial_replay(run: Run, error: BaseException, call_task: CallTask) -> Answer:
     """Return the later steps that don't depend on the failures which end the attempt."""
     if (question := attempt_end.question(run.ledger, error)) is None:
         return Answer(set(), set())
-    rehearsal = Rehearsal(run, question)
-    await rehearsal.conduct(call_task)
+    replay = TrialReplay(run, question)
+    await replay.conduct(call_task)
     if run.lease.phase is Phase.LEFT:
         raise run.lease.interruption()
-    return Answer(rehearsal.reached, rehearsal.delayed)
+    return Answer(replay.reached, replay.delayed)
 
 
 async def _object(run: Run, outcome: Outcome) -> None:
@@ -220,7 +220,7 @@ async def _fail(run: Run, error: BaseException, call_task: CallTask | None = Non
         await _run_again(run, partial)
     # Before the rehearsal, during which the job may leave this worker.
     log.error("%r has failed", run.lease, exc_info=error)
-    answer = await _hold_rehearsal(run, error, call_task) if call_task else Answer(set(), set())
+    answer = await _run_trial_replay(run, error, call_task) if call_task else Answer(set(), set())
     end = attempt_end.judge(run.ledger, error, answer)
     advice = failures.missing_part_advice(partial.name) if partial else end.advice
     if end.warning:

@@ -31,7 +31,7 @@ from concoord.object._jobterms import (
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from concoord._jobs.sites import Site
+    from concoord._jobs.call_stacks import CallStack
 
 RUNS_AGAIN = "runs again after "
 """The note of a failure begins so if the task needs more of its exception than is stored."""
@@ -80,7 +80,7 @@ class Role(enum.Enum):
 
 
 @dataclasses.dataclass(eq=False)
-class Strand:
+class Scope:
     """A call that asks for steps. `strands.py` tells which."""
 
     within: Try | None
@@ -90,20 +90,20 @@ class Strand:
     is_guessed: bool = False
     """Whether this strand groups all plain threads that start while the enclosing step runs."""
     is_pooled: bool = False
-    site: Site = ()
+    stack: CallStack = ()
     """Where it was given to its pool."""
 
 
 class Asker(NamedTuple):
     """A thread or an asyncio task, while it works for a strand."""
 
-    strand: Strand
-    runner: object
+    scope: Scope
+    thread_or_task: object
 
     @property
     def is_owner(self) -> bool:
         """Whether it is the function of the task, step or branch itself."""
-        return self.runner is self.strand.owner
+        return self.thread_or_task is self.scope.owner
 
 
 @dataclasses.dataclass(eq=False)
@@ -122,7 +122,7 @@ class Try:
     """These three count the beginnings and ends of all tries."""
     handles: set[Try] = dataclasses.field(default_factory=set)
     """The failures in whose `except` or `finally` block it was asked for."""
-    site: Site = ()
+    stack: CallStack = ()
     """In a strict task, where it was asked for, behind the code that has started its asker."""
     function: object = None
     """See `sites.identity`."""
@@ -152,12 +152,12 @@ class Try:
     @property
     def within(self) -> Try | None:
         """The step whose function has asked for it."""
-        return self.asker.strand.within
+        return self.asker.scope.within
 
     @property
     def may_be_outside(self) -> bool:
         """Whether it is not known to be an inner step."""
-        return self.within is None or self.asker.strand.is_guessed
+        return self.within is None or self.asker.scope.is_guessed
 
     @property
     def is_outermost(self) -> bool:
@@ -290,7 +290,7 @@ class Ledger:
     def unfinished_parts(self) -> list[Step]:
         """Return the stored results that may belong inside of a step that has not ended."""
         later = (it for it in self.stored if it.number > self._last_asked)
-        return [it for it in later if _mark_of(it).place == INNER]
+        return [it for it in later if _mark_of(it).label == INNER]
 
     def outcomes(self) -> list[Step]:
         """Return those of earlier runs and of this one."""
@@ -313,7 +313,7 @@ class Ledger:
         names = {it.name for it in tries} | {it.name for it in self.stored}
         other_races = tuple(f"{it}/" for it in names - failure.races)
         left = (it for it in self.stored if it.key not in asked and it.kind in (STEP, FAILURE))
-        in_view = (it for it in left if failure.within or _mark_of(it).place != INNER)
+        in_view = (it for it in left if failure.within or _mark_of(it).label != INNER)
         return [it for it in in_view if not it.name.startswith(other_races)]
 
     @property
@@ -382,7 +382,7 @@ class Ledger:
             self.given_up.add(step.name)
             return
         self.stored.append(step)
-        if (mark := _mark_of(step)).place == BESIDE:
+        if (mark := _mark_of(step)).label == BESIDE:
             self._skippable.setdefault(mark.group, []).append(step.name)
         self._failure_bytes += _failure_bytes(step)
         self._outcomes[step.key] = step
@@ -405,19 +405,19 @@ class Ledger:
 class _Mark(NamedTuple):
     """The parts of the note of a result."""
 
-    place: str = ""
+    label: str = ""
     group: str = ""
 
     @property
     def is_outermost(self) -> bool:
-        return self.place in (OUTERMOST, BESIDE)
+        return self.label in (OUTERMOST, BESIDE)
 
 
 def _mark_of(step: Step) -> _Mark:
     if step.kind not in (STEP, CHILDREN) or step.note is None:
         return _Mark()
-    place, _, group = step.note.partition(" ")
-    return _Mark(place, group)
+    label, _, group = step.note.partition(" ")
+    return _Mark(label, group)
 
 
 def _failure_bytes(step: Step) -> int:

@@ -21,10 +21,10 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from concoord._client.blocking import finish
-from concoord._jobs import branches, django_connections, step_threads, strands
+from concoord._jobs import branches, django_connections, scopes, step_threads
 from concoord._jobs.branches import Branch, Ending, Race, Win
 from concoord._jobs.ledger import Role, Try
-from concoord._jobs.run import GLANCE_SECONDS, POLL_SECONDS, Run
+from concoord._jobs.run import CHECK_SECONDS, POLL_SECONDS, Run
 from concoord._jobs.values import encoded_result
 from concoord.exception import FatalJobError, JobInterrupted
 from concoord.object._jobterms import SLEEP, STEP, Wait
@@ -87,7 +87,7 @@ class _Contest:
         run = self._run
         await run.admit(step)
         has_run_before = any(it.name.startswith(f"{step.name}/") for it in run.ledger.stored)
-        patience = POLL_SECONDS if has_run_before else GLANCE_SECONDS
+        patience = POLL_SECONDS if has_run_before else CHECK_SECONDS
         own = Race(step.name, catch_up_until=time.monotonic() + patience)
         entries = self._enter(step, own)
         run.races[step] = own
@@ -129,14 +129,14 @@ class _Contest:
         async def follow(branch: Branch, key: str) -> None:
             branches.current.set(branch)
             try:
-                with self._threads[key].owning(), strands.owning(within):
+                with self._threads[key].owning(), scopes.owning(within):
                     result = entries[key]() if callable(entries[key]) else entries[key]
                     ending = Ending(await result if inspect.isawaitable(result) else result)
             except BaseException as error:
                 ending = Ending(error=error)
             own.end(Win(key, ending))
 
-        within = self._run.strands.enclosing_step
+        within = self._run.scopes.enclosing_step
         tasks = [asyncio.create_task(it) for it in map(follow, own.branches, entries)]
         try:
             await asyncio.wait(tasks, timeout=self._seconds, return_when=asyncio.FIRST_COMPLETED)
@@ -150,7 +150,7 @@ class _Contest:
         def follow(branch: Branch, key: str) -> None:
             branches.current.set(branch)
             try:
-                with self._threads[key].owning(), step_threads.stoppable(), strands.owning(within):
+                with self._threads[key].owning(), step_threads.stoppable(), scopes.owning(within):
                     ending = Ending(entries[key]())
             except BaseException as error:
                 ending = Ending(error=error)
@@ -158,7 +158,7 @@ class _Contest:
             has_ended.set()
             django_connections.close_all()
 
-        within = self._run.strands.enclosing_step
+        within = self._run.scopes.enclosing_step
         has_ended = threading.Event()
         until = time.monotonic() + (math.inf if self._seconds is None else self._seconds)
         try:
@@ -166,7 +166,7 @@ class _Contest:
                 context = contextvars.copy_context()
                 work = functools.partial(context.run, follow, branch, key)
                 threading.Thread(target=work, name="concoord-branch", daemon=True).start()
-            while not has_ended.wait(GLANCE_SECONDS) and time.monotonic() < until:
+            while not has_ended.wait(CHECK_SECONDS) and time.monotonic() < until:
                 await self._run.check()
         finally:
             self._close(own)

@@ -10,7 +10,7 @@ import dataclasses
 import random
 from typing import TYPE_CHECKING, Any
 
-from concoord._jobs import attempt_end, sites
+from concoord._jobs import attempt_end, call_stacks
 from concoord._jobs.ledger import Role
 from concoord.exception import FatalJobError
 from concoord.object._jobterms import FAILURE, SLEEP, STEP, STEPS_MAX, Wait, check_number
@@ -46,7 +46,7 @@ class Retries:
         while True:
             run.lease.require_new_class("job.step_with")
             step = await run.begin(name, STEP, former_name, role)
-            step.function = sites.identity(function)
+            step.function = call_stacks.identity(function)
             ending = await run.perform(step, lambda it: run.work(it, function))
             used += 1
             failure = step.outcome

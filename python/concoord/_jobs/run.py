@@ -21,10 +21,10 @@ import time
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from concoord._client import tracing
-from concoord._jobs import branches, failures, sites, step_threads, strands
+from concoord._jobs import branches, call_stacks, failures, scopes, step_threads
 from concoord._jobs.branches import Ending, Race
 from concoord._jobs.lease import JobLease, Phase, log
-from concoord._jobs.ledger import Asker, Ledger, Role, Strand, Strictness, Try
+from concoord._jobs.ledger import Asker, Ledger, Role, Scope, Strictness, Try
 from concoord._jobs.losers import Losers
 from concoord._jobs.scheduler import LoopScheduler
 from concoord._jobs.values import encoded_result, read_stored, value_of
@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
     from concurrent.futures import Future
 
-GLANCE_SECONDS = 0.02
+CHECK_SECONDS = 0.02
 """How often a branch looks whether the other ones have come to rest."""
 
 POLL_SECONDS = 1
@@ -58,7 +58,7 @@ POLL_SECONDS = 1
 
 BLOCKING_SECONDS = 1
 
-SIBLING_LAG_SECONDS = 2
+REPLAY_LAG_SECONDS = 2
 """How far another thread or asyncio task may be behind in its replay."""
 
 LEAD_SECONDS_MAX = 10
@@ -94,11 +94,11 @@ class Run:
         self.ledger = Ledger(lease.taken["task"], lease.stored(), strictness)
         self.threads = step_threads.StepThreads(self._hand_over)
         self.losers = Losers()
-        self.strands = strands.Strands()
+        self.scopes = scopes.Scopes()
         self.time_limit = time_limit
         self.objection: Objection | None = None
         self.races: dict[Try, Race] = {}
-        self._sites: dict[sites.Site, sites.Site] = {}
+        self._stacks: dict[call_stacks.CallStack, call_stacks.CallStack] = {}
         """The steps of a loop share one."""
         self._has_read_ahead = False
         self._has_used_pool = False
@@ -124,7 +124,7 @@ class Run:
     def _running_step(self) -> Try | None:
         if step := _running.get():
             return step
-        enclosing = self.strands.enclosing_step
+        enclosing = self.scopes.enclosing_step
         return enclosing if enclosing in self._working else None
 
     def step_key(self) -> str:
@@ -144,7 +144,7 @@ class Run:
     async def step(self, name: str, former_name: str | None, function: Callable[[], Any]) -> Ending:
         """Call a function, unless the step has an outcome."""
         step = await self.begin(name, STEP, former_name)
-        step.function = sites.identity(function)
+        step.function = call_stacks.identity(function)
         return await self.perform(step, lambda it: self.work(it, function))
 
     async def wait(self, wait: Wait, role: Role = Role.PLAIN) -> Ending:
@@ -204,13 +204,13 @@ class Run:
     async def let_steps_end(self) -> None:
         """Wait until the running steps are stored."""
         while self.is_working:
-            await self.lease.scheduler.sleep(GLANCE_SECONDS)
+            await self.lease.scheduler.sleep(CHECK_SECONDS)
 
     async def let_losers_end(self) -> None:
         """Wait for the steps that races have left behind. The time limit ends that, too."""
         while self.losers.are_working and self.lease.phase is not Phase.LEFT:
             self._leave_lost_race()
-            await self.lease.scheduler.sleep(GLANCE_SECONDS)
+            await self.lease.scheduler.sleep(CHECK_SECONDS)
 
     def warn_of_cancelled(self) -> None:
         """Show what has become of the threads of cancelled steps."""
@@ -251,19 +251,19 @@ class Run:
     ) -> Try:
         """Ask for a step. `perform` must follow at once."""
         await self.check()
-        step = self.ledger.begin(name, kind, former_name, role, self.strands.asker())
+        step = self.ledger.begin(name, kind, former_name, role, self.scopes.asker())
         # Each run asks for the steps of one `gather` together. Threads have no such order.
         if self.is_strict and self.is_in_loop:
             step.group = self.ledger.group_of(step)
         step.handles = self.ledger.handled()
-        site = self._site_of(step.asker)
-        step.site = self._sites.setdefault(site, site)
+        stack = self._stack_of(step.asker)
+        step.stack = self._stacks.setdefault(stack, stack)
         return step
 
-    def _site_of(self, asker: Asker) -> sites.Site:
+    def _stack_of(self, asker: Asker) -> call_stacks.CallStack:
         if not self.is_strict:
             return ()
-        return self.strands.starter_of(asker) + sites.current()
+        return self.scopes.starter_of(asker) + call_stacks.current()
 
     def _hand_over(
         self, _pool: object, submit: step_threads.Submit, work: step_threads.Work
@@ -271,13 +271,13 @@ class Run:
         """Submit work for a pool. It stays a part of its step and its branch."""
 
         def follow() -> Any:
-            with strands.following(strand):
+            with scopes.following(scope):
                 return work()
 
         self._has_used_pool = True
-        step = self.strands.enclosing_step
-        site = self._site_of(self.strands.asker())
-        strand = Strand(step, is_pooled=True, site=site)
+        step = self.scopes.enclosing_step
+        stack = self._stack_of(self.scopes.asker())
+        scope = Scope(step, is_pooled=True, stack=stack)
         branch = branches.current.get()
         context = contextvars.copy_context()
         future = submit(functools.partial(context.run, follow) if branch else follow)
@@ -385,7 +385,7 @@ class Run:
             for each in self.ledger.unfinished_parts():
                 self._read(each, is_in_step=False)
         while lease.is_in_doubt() and lease.phase is Phase.WORKING:
-            await lease.scheduler.sleep(GLANCE_SECONDS)
+            await lease.scheduler.sleep(CHECK_SECONDS)
         if lease.phase is Phase.STOPPING and not self.is_in_step:
             lease.enter(Phase.INTERRUPTED)
         # Before the check, since another thread may end the attempt right after it.
@@ -424,7 +424,7 @@ class Run:
         outer = _running.set(step)
         started = time.monotonic()
         try:
-            with tracing.span(f"step {step.name}", "INTERNAL"), self.strands.calling(step):
+            with tracing.span(f"step {step.name}", "INTERNAL"), self.scopes.calling(step):
                 result = function()
                 if self.is_in_loop:
                     if time.monotonic() - started > BLOCKING_SECONDS:
@@ -451,11 +451,11 @@ class Run:
         self._waiting[step] = wait
         try:
             await self._prepare(step)
-            pause = min(POLL_SECONDS, (wait.seconds or math.inf) + GLANCE_SECONDS)
+            pause = min(POLL_SECONDS, (wait.seconds or math.inf) + CHECK_SECONDS)
             while not (is_over and await is_over()) and not await self._poll(step, wait):
                 self.warn_of_cancelled()
-                for _ in range(round(pause / GLANCE_SECONDS)):
-                    await self.lease.scheduler.sleep(GLANCE_SECONDS)
+                for _ in range(round(pause / CHECK_SECONDS)):
+                    await self.lease.scheduler.sleep(CHECK_SECONDS)
                     has_left = self.lease.phase >= Phase.INTERRUPTED or branches.has_lost()
                     if has_left or self._may_suspend():
                         break
@@ -529,7 +529,7 @@ class Run:
         if step.branch and not self.is_in_loop:
             step.branch.has_caught_up = True
             while step.branch.race.is_catching_up:
-                await scheduler.sleep(GLANCE_SECONDS / 10)
+                await scheduler.sleep(CHECK_SECONDS / 10)
         self._leave_lost_race()
 
     async def _give_up_lead(self, step: Try) -> None:
@@ -538,15 +538,15 @@ class Run:
         Meanwhile another branch may reach a stored step, or a time-out may come as it did before.
         """
         if self.is_in_loop:
-            lead = self.ledger.saved_seconds() * 1.1 + SIBLING_LAG_SECONDS
+            lead = self.ledger.saved_seconds() * 1.1 + REPLAY_LAG_SECONDS
         elif self._has_used_pool or not step.asker.is_owner:
-            lead = SIBLING_LAG_SECONDS
+            lead = REPLAY_LAG_SECONDS
         else:
             return
         most = min(LEAD_SECONDS_MAX, (self.time_limit or math.inf) / 2)
-        for _ in range(math.ceil(min(lead, most) / GLANCE_SECONDS)):
+        for _ in range(math.ceil(min(lead, most) / CHECK_SECONDS)):
             if self.ledger.unused and self.lease.phase is Phase.WORKING:
-                await self.lease.scheduler.sleep(GLANCE_SECONDS)
+                await self.lease.scheduler.sleep(CHECK_SECONDS)
 
     def object_to(self, text: str) -> None:
         """React to code that may repeat an effect, or lose a value."""

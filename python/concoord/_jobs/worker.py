@@ -207,8 +207,8 @@ class Worker:
 
     def _room(self) -> int:
         # A job that waits for another one takes no place, or that might never get one.
-        places = self._concurrency + sum(bool(it.blocked_by) for it in self._running.values())
-        return min(places, COUNT_MAX) - len(self._running)
+        slots = self._concurrency + sum(bool(it.blocked_by) for it in self._running.values())
+        return min(slots, COUNT_MAX) - len(self._running)
 
     async def _watch_forever(self) -> None:
         while True:

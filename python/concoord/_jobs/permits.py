@@ -23,7 +23,7 @@ from concurrent import futures
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
-from concoord._jobs import run, strands
+from concoord._jobs import run, scopes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -32,13 +32,13 @@ if TYPE_CHECKING:
     from concoord._jobs.step_threads import Submit, Work
 
 
-class _Place:
+class _Permit:
     """What a `with` block, or a function in a pool, keeps from others."""
 
     def __init__(self, of: object, release: Callable[[], object], block: int | None = None) -> None:
         self.of = of
         self.block = block
-        self.runner = id(strands.runner())
+        self.thread_or_task = id(scopes.current_thread_or_task())
         """`block` and `runner` are ids, since a reference could keep a generator alive."""
         self.is_held = False
         """Whether a held step keeps it from being given back."""
@@ -62,9 +62,9 @@ class _Place:
             self._release()
 
 
-_taken: contextvars.ContextVar[tuple[_Place, ...]] = contextvars.ContextVar("places", default=())
+_taken: contextvars.ContextVar[tuple[_Permit, ...]] = contextvars.ContextVar("permits", default=())
 _lender: contextvars.ContextVar[Lender | None] = contextvars.ContextVar("lender", default=None)
-_open: dict[_Place, bool] = {}
+_open: dict[_Permit, bool] = {}
 """The places in semaphores whose blocks have not ended. They may outlast their rehearsal."""
 _watching: set[Lender] = set()
 _wrapping = threading.Lock()
@@ -73,11 +73,11 @@ _wrapping = threading.Lock()
 class Lender:
     """The places of one rehearsal."""
 
-    def __init__(self, *, is_wary: bool) -> None:
+    def __init__(self, *, is_strict_queue: bool) -> None:
         """Begin with none."""
-        self._is_wary = is_wary
-        self.queued: set[_Place] = set()
-        self.entered: set[_Place] = set()
+        self._is_strict_queue = is_strict_queue
+        self.queued: set[_Permit] = set()
+        self.entered: set[_Permit] = set()
         """These two are the places in semaphores."""
         self.older_threads = set(threading.enumerate())
         self._shared: dict[int, object] = {}
@@ -86,18 +86,18 @@ class Lender:
         self.holds_steps = False
         self.has_broken_pool = False
         self._lent: dict[int, object] = {}
-        self._drained: dict[int, object] = {}
+        self._exclusive: dict[int, object] = {}
         """The semaphores of which one user may want all places."""
 
     @property
     def is_misleading(self) -> bool:
         """Whether the task gets an error or a place that it might treat like a held failure."""
-        return self.has_broken_pool or any(it in self._lent for it in self._drained.copy())
+        return self.has_broken_pool or any(it in self._lent for it in self._exclusive.copy())
 
-    def note_drain(self, semaphore: object) -> None:
+    def note_exclusive_use(self, semaphore: object) -> None:
         """Note a bare `acquire`, or a `with` block inside of another one."""
-        if self._is_wary:
-            self._drained[id(semaphore)] = semaphore
+        if self._is_strict_queue:
+            self._exclusive[id(semaphore)] = semaphore
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
@@ -146,14 +146,14 @@ class Lender:
         return is_queued or any(it.waits_for_others for it in list(self._backlogs.values()))
 
     def _lend_semaphores(self) -> None:
-        places = self.entered.copy()
+        permits = self.entered.copy()
         holders = collections.defaultdict(set)
-        for each in (it for it in places if it.is_held or not self._is_wary):
-            holders[id(each.of)].add(each.runner)
+        for each in (it for it in permits if it.is_held or not self._is_strict_queue):
+            holders[id(each.of)].add(each.thread_or_task)
             if len(holders[id(each.of)]) > 1:
                 self._shared[id(each.of)] = each.of
-        for each in places:
-            if each.is_held and id(each.of) in self._shared and id(each.of) not in self._drained:
+        for each in permits:
+            if each.is_held and id(each.of) in self._shared and id(each.of) not in self._exclusive:
                 self._lent[id(each.of)] = each.of
                 each.lend()
 
@@ -166,22 +166,22 @@ class _PatientFuture(Future[Any]):
         self._lender = lender
 
     def result(self, timeout: float | None = None) -> Any:
-        return super().result(self._outlast_rehearsal(timeout))
+        return super().result(self._outlast_trial_replay(timeout))
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        return super().exception(self._outlast_rehearsal(timeout))
+        return super().exception(self._outlast_trial_replay(timeout))
 
-    def _outlast_rehearsal(self, timeout: float | None) -> float | None:
+    def _outlast_trial_replay(self, timeout: float | None) -> float | None:
         """Return what is left of the time-out."""
         if timeout is None:
             return None
         started = time.monotonic()
         # Only a held step ends a rehearsal that stalls, and the first may still be on its way.
-        until = started + max(run.SIBLING_LAG_SECONDS, timeout)
+        until = started + max(run.REPLAY_LAG_SECONDS, timeout)
         while not self.done() and self._lender in _watching:
             if not self._lender.holds_steps and time.monotonic() > until:
                 break
-            futures.wait([self], run.GLANCE_SECONDS)
+            futures.wait([self], run.CHECK_SECONDS)
         return max(0, started + timeout - time.monotonic())
 
 
@@ -202,14 +202,14 @@ class _Backlog:
 
     def submit(self, future: Future[Any], submit: Submit, work: Work) -> None:
         def follow() -> Any:
-            place = _Place(self, functools.partial(self._busy.discard, future))
-            outer_places = _taken.set((*inherited, place))
+            permit = _Permit(self, functools.partial(self._busy.discard, future))
+            outer_permits = _taken.set((*inherited, permit))
             outer_lender = _lender.set(self._lender)
             try:
                 return work()
             finally:
                 _lender.reset(outer_lender)
-                _taken.reset(outer_places)
+                _taken.reset(outer_permits)
 
         inherited = _taken.get()
         self._waiting[future] = follow
@@ -273,13 +273,13 @@ def _wrap_for_loop(cls: Any) -> None:
             return await plain_enter(self)
         loop = asyncio.get_running_loop()
         block = _block_of(sys._getframe(1))
-        place = _Place(self, lambda: loop.call_soon_threadsafe(self.release), block)
-        with _entering(place, [lender]):
+        permit = _Permit(self, lambda: loop.call_soon_threadsafe(self.release), block)
+        with _entering(permit, [lender]):
             return await plain_enter(self)
 
     async def acquire(self: Any) -> Any:
         if sys._getframe(1).f_code is not plain_enter.__code__ and (lender := _lender.get()):
-            lender.note_drain(self)
+            lender.note_exclusive_use(self)
         return await plain_acquire(self)
 
     async def leave(self: Any, *error: object) -> Any:
@@ -297,7 +297,7 @@ def _wrap_for_threads(cls: Any) -> None:
     def enter(self: Any, *args: Any, **kwargs: Any) -> Any:
         if args or kwargs or not (lenders := _lenders_of_thread()):
             return plain_enter(self, *args, **kwargs)
-        with _entering(_Place(self, self.release, _block_of(sys._getframe(1))), lenders):
+        with _entering(_Permit(self, self.release, _block_of(sys._getframe(1))), lenders):
             return plain_enter(self)
 
     def leave(self: Any, *error: object) -> Any:
@@ -305,7 +305,7 @@ def _wrap_for_threads(cls: Any) -> None:
 
     def acquire(self: Any, *args: Any, **kwargs: Any) -> Any:
         for each in _lenders_of_thread():
-            each.note_drain(self)
+            each.note_exclusive_use(self)
         return plain_acquire(self, *args, **kwargs)
 
     plain_acquire = cls.acquire
@@ -325,20 +325,20 @@ def _lenders_of_thread() -> list[Lender]:
 
 
 @contextlib.contextmanager
-def _entering(place: _Place, lenders: list[Lender]) -> Iterator[None]:
+def _entering(permit: _Permit, lenders: list[Lender]) -> Iterator[None]:
     for each in lenders:
-        each.queued.add(place)
-        if any(it.of is place.of and it in each.entered for it in _taken.get()):
-            each.note_drain(place.of)
+        each.queued.add(permit)
+        if any(it.of is permit.of and it in each.entered for it in _taken.get()):
+            each.note_exclusive_use(permit.of)
     try:
         yield
     finally:
         for each in lenders:
-            each.queued.discard(place)
-    _open[place] = True
-    _taken.set((*(it for it in _taken.get() if it.is_taken), place))
+            each.queued.discard(permit)
+    _open[permit] = True
+    _taken.set((*(it for it in _taken.get() if it.is_taken), permit))
     for each in lenders:
-        each.entered.add(place)
+        each.entered.add(permit)
 
 
 def _block_of(caller: FrameType) -> int | None:
@@ -354,16 +354,18 @@ def _must_release(semaphore: object) -> bool:
     A generator may leave in another thread or asyncio task than it has entered in. If this takes
     the place of another holder, that one releases instead, so the count still ends right.
     """
-    places = [it for it in reversed(_open.copy()) if it.of is semaphore]
-    if not places:
+    permits = [it for it in reversed(_open.copy()) if it.of is semaphore]
+    if not permits:
         return True
     caller = sys._getframe(1).f_back
-    of_block = [it for it in places if it.block == id(caller)]
-    of_runner = [it for it in places if it.runner == id(strands.runner())]
-    of_anyone = [it for it in places if it.block is None]
-    for place in (*of_block, *of_runner, *of_anyone):
-        if _open.pop(place, False):
+    of_block = [it for it in permits if it.block == id(caller)]
+    of_thread_or_task = [
+        it for it in permits if it.thread_or_task == id(scopes.current_thread_or_task())
+    ]
+    of_anyone = [it for it in permits if it.block is None]
+    for permit in (*of_block, *of_thread_or_task, *of_anyone):
+        if _open.pop(permit, False):
             for each in _watching.copy():
-                each.entered.discard(place)
-            return place.claim()
+                each.entered.discard(permit)
+            return permit.claim()
     return True

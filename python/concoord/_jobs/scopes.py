@@ -12,46 +12,49 @@ import contextvars
 import threading
 from typing import TYPE_CHECKING
 
-from concoord._jobs import sites
-from concoord._jobs.ledger import Asker, Strand
+from concoord._jobs import call_stacks
+from concoord._jobs.ledger import Asker, Scope
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from concoord._jobs.ledger import Try
 
-_current: contextvars.ContextVar[Strand | None] = contextvars.ContextVar("strand", default=None)
+_current: contextvars.ContextVar[Scope | None] = contextvars.ContextVar("scope", default=None)
 
 
-class Strands:
+class Scopes:
     """Those of one run."""
 
     def __init__(self) -> None:
         """Begin outside of any step."""
-        self._outside = Strand(None)
+        self._outside = Scope(None)
         self._inside = self._outside
         self._older: set[threading.Thread] = set()
-        self._starters: dict[Asker, sites.Site] = {}
+        self._starters: dict[Asker, call_stacks.CallStack] = {}
 
     def asker(self) -> Asker:
         """Return the caller."""
         # A plain thread inherits no context.
         is_older = threading.current_thread() in self._older
-        return Asker(_current.get() or (self._outside if is_older else self._inside), runner())
+        return Asker(
+            _current.get() or (self._outside if is_older else self._inside),
+            current_thread_or_task(),
+        )
 
-    def starter_of(self, caller: Asker) -> sites.Site:
+    def starter_of(self, caller: Asker) -> call_stacks.CallStack:
         """Return the site of the code that has started the caller, as far as that is known."""
-        owner = caller.strand.owner
+        owner = caller.scope.owner
         if not isinstance(owner, asyncio.Task) or caller.is_owner:
-            return caller.strand.site
+            return caller.scope.stack
         if caller not in self._starters:
-            self._starters[caller] = sites.of_waiting(owner)
+            self._starters[caller] = call_stacks.of_waiting(owner)
         return self._starters[caller]
 
     @property
     def enclosing_step(self) -> Try | None:
         """The step in whose function the caller is."""
-        return self.asker().strand.within
+        return self.asker().scope.within
 
     @contextlib.contextmanager
     def calling(self, step: Try) -> Iterator[None]:
@@ -59,11 +62,11 @@ class Strands:
 
         While the thread of the task is in there, new plain threads count as a part of the step.
         """
-        is_alone = step.asker.is_owner and isinstance(step.asker.runner, threading.Thread)
+        is_alone = step.asker.is_owner and isinstance(step.asker.thread_or_task, threading.Thread)
         adopts_threads = is_alone and step.is_outermost
         if adopts_threads:
             self._older = set(threading.enumerate())
-            self._inside = Strand(step, is_guessed=True)
+            self._inside = Scope(step, is_guessed=True)
         try:
             with owning(step):
                 yield
@@ -74,20 +77,20 @@ class Strands:
 
 def owning(within: Try | None) -> contextlib.AbstractContextManager[None]:
     """Let a block be a new strand, of which the caller is the owner."""
-    return following(Strand(within, runner()))
+    return following(Scope(within, current_thread_or_task()))
 
 
 @contextlib.contextmanager
-def following(strand: Strand) -> Iterator[None]:
+def following(scope: Scope) -> Iterator[None]:
     """Let a block belong to a strand."""
-    outer = _current.set(strand)
+    outer = _current.set(scope)
     try:
         yield
     finally:
         _current.reset(outer)
 
 
-def runner() -> object:
+def current_thread_or_task() -> object:
     """Return the asyncio task of the caller, or else its thread."""
     with contextlib.suppress(RuntimeError):  # this thread has no event loop
         return asyncio.current_task()

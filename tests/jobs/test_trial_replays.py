@@ -15,7 +15,7 @@ import pytest
 from support.local_tasks import deploy, done, either, flaky, jobs, local, raise_all  # noqa: F401
 from support.waiting import until
 
-from concoord._jobs import ledger, rehearsal, run
+from concoord._jobs import ledger, run, trial_replay
 from concoord._jobs.lease import Phase
 from concoord._jobs.scheduler import ThreadScheduler
 from concoord.exception import JobFailedError
@@ -23,19 +23,19 @@ from concoord.exception import JobFailedError
 
 def check_final(jobs, task, patience=0.2, **options):
     with (
-        patch.object(rehearsal, "PATIENCE_SECONDS", patience),
+        patch.object(trial_replay, "PATIENCE_SECONDS", patience),
         pytest.raises(JobFailedError, match="'ship' is final, since 'refund'"),
     ):
         deploy(jobs, task, strict_steps=True, **options).start().result()
 
 
 def check_retried(jobs, task, patience=30):
-    with patch.object(rehearsal, "PATIENCE_SECONDS", patience):
+    with patch.object(trial_replay, "PATIENCE_SECONDS", patience):
         deploy(jobs, task, strict_steps=True).start().result()
 
 
-def is_rehearsal(job):
-    return isinstance(job._run, rehearsal.Rehearsal)
+def is_trial_replay(job):
+    return isinstance(job._run, trial_replay.TrialReplay)
 
 
 def in_threads(*functions):
@@ -114,7 +114,7 @@ def test_step_behind_a_lock_of_threads_depends_on_its_holder(jobs, size):
 
 @pytest.mark.parametrize("kind", [asyncio.Lock, asyncio.Semaphore])
 @pytest.mark.parametrize("context", [contextvars.Context, contextvars.copy_context])
-def test_task_that_outlives_a_rehearsal_still_releases_its_lock(jobs, local, kind, context):
+def test_task_that_outlives_a_trial_replay_still_releases_its_lock(jobs, local, kind, context):
     async def child():
         await is_over.wait()
         async with lock:
@@ -125,7 +125,7 @@ def test_task_that_outlives_a_rehearsal_still_releases_its_lock(jobs, local, kin
             children.append(asyncio.create_task(child()))
 
     async def task(job):
-        if is_rehearsal(job):
+        if is_trial_replay(job):
             await context().run(asyncio.create_task, parent())
         await refunding(ship)(job)
 
@@ -139,7 +139,7 @@ def test_task_that_outlives_a_rehearsal_still_releases_its_lock(jobs, local, kin
     is_over = asyncio.Event()
     children = []
     deploy(jobs, task, strict_steps=True).start()
-    with patch.object(rehearsal, "PATIENCE_SECONDS", 0.05):
+    with patch.object(trial_replay, "PATIENCE_SECONDS", 0.05):
         asyncio.run(main())
     assert not lock.locked()
 
@@ -188,7 +188,7 @@ def test_spare_thread_runs_the_initializer_of_its_pool(jobs):
 
 
 @pytest.mark.parametrize("kind", ["pool", "semaphore"])
-def test_rehearsal_waits_for_a_place_that_others_have(jobs, kind):
+def test_trial_replay_waits_for_a_place_that_others_have(jobs, kind):
     def task(job):
         def occupy():
             with semaphore:
@@ -199,12 +199,12 @@ def test_rehearsal_waits_for_a_place_that_others_have(jobs, kind):
             with semaphore:
                 job.step("other", int)
 
-        if is_rehearsal(job):
+        if is_trial_replay(job):
             contextvars.Context().run(shared.submit, occupy)
             is_occupied.wait()
         with ThreadPoolExecutor(2) as pool:
             shipping = pool.submit(job.step, "ship", ship)
-            if not is_rehearsal(job):
+            if not is_trial_replay(job):
                 shipping.exception()
             (shared if kind == "pool" else pool).submit(other).result()
         shipping.result()
@@ -214,7 +214,7 @@ def test_rehearsal_waits_for_a_place_that_others_have(jobs, kind):
     is_occupied = threading.Event()
     with (
         ThreadPoolExecutor(1) as shared,
-        patch.object(rehearsal, "GLANCE_SECONDS", 0.05),
+        patch.object(trial_replay, "CHECK_SECONDS", 0.05),
         patch.object(ThreadScheduler, "sleep", wraps=ThreadScheduler().sleep) as glances,
     ):
         check_retried(jobs, task, patience=1)
@@ -230,7 +230,7 @@ def test_thread_that_begins_during_another_step_is_not_taken_for_a_part_of_it(jo
                 errors.append(error)
 
         def sibling():
-            until(lambda: is_slow.is_set() or is_rehearsal(job) or job.attempt > 1)
+            until(lambda: is_slow.is_set() or is_trial_replay(job) or job.attempt > 1)
             for name, function in ("ship", send), ("refund", undo):
                 in_threads(function) if in_thread in (name, "both") else function()
 
@@ -254,9 +254,9 @@ def test_thread_that_begins_during_another_step_is_not_taken_for_a_part_of_it(jo
     check_final(jobs, task)
 
 
-def test_rehearsal_ends_if_a_held_step_is_cancelled_again_and_again(jobs):
+def test_trial_replay_ends_if_a_held_step_is_cancelled_again_and_again(jobs):
     task = refunding(
-        flaky(OSError()), lambda job: anyio.fail_after(0.01 if is_rehearsal(job) else 60)
+        flaky(OSError()), lambda job: anyio.fail_after(0.01 if is_trial_replay(job) else 60)
     )
     check_final(jobs, task)
 
@@ -267,7 +267,7 @@ def test_time_out_of_a_future_is_not_taken_for_the_failure_of_its_step(jobs, met
         with ThreadPoolExecutor(2) as pool:
             shipping = pool.submit(job.step, "ship", ship)
             try:
-                error = getattr(shipping, method)(timeout=0.01 if is_rehearsal(job) else 60)
+                error = getattr(shipping, method)(timeout=0.01 if is_trial_replay(job) else 60)
             except Exception as raised:
                 error = raised
             if isinstance(error, Exception):
@@ -278,17 +278,17 @@ def test_time_out_of_a_future_is_not_taken_for_the_failure_of_its_step(jobs, met
     check_final(jobs, task)
 
 
-def test_rehearsal_takes_at_most_half_of_the_time_that_is_left(jobs):
+def test_trial_replay_takes_at_most_half_of_the_time_that_is_left(jobs):
     with (
         patch.object(ledger.Ledger, "seconds", 3599.9),
-        patch.object(rehearsal, "PATIENCE_SECONDS_MAX", 3600),
+        patch.object(trial_replay, "PATIENCE_SECONDS_MAX", 3600),
     ):
         check_final(jobs, refunding(flaky(OSError())), time_limit=3600)
 
 
-def test_failure_is_logged_although_the_job_leaves_in_its_rehearsal(jobs, local, caplog):
+def test_failure_is_logged_although_the_job_leaves_in_its_trial_replay(jobs, local, caplog):
     def leave(job):
-        if is_rehearsal(job):
+        if is_trial_replay(job):
             job._run._real_lease.enter(Phase.LEFT)
         return contextlib.nullcontext()
 
@@ -310,11 +310,11 @@ def test_future_without_a_held_step_still_has_its_time_out(jobs):
         shipping.result()
 
     ship = flaky(OSError())
-    with patch.object(run, "SIBLING_LAG_SECONDS", 0.05):
+    with patch.object(run, "REPLAY_LAG_SECONDS", 0.05):
         check_final(jobs, task)
 
 
-def test_handler_runs_again_after_a_rehearsal_only_in_threads(jobs, either):
+def test_handler_runs_again_after_a_trial_replay_only_in_threads(jobs, either):
     async def send(job):
         try:
             await done(job.step("ship", ship))
@@ -395,7 +395,7 @@ def refunding_after_any_error(send, seconds, **options):
         with ThreadPoolExecutor(2, initargs=(job,), **options) as pool:
             errors = []
             try:
-                pool.submit(send, job).result(timeout=seconds if is_rehearsal(job) else 60)
+                pool.submit(send, job).result(timeout=seconds if is_trial_replay(job) else 60)
             except Exception as error:
                 errors.append(error)
             if errors:  # in the handler, this would need no rehearsal
@@ -407,21 +407,21 @@ def refunding_after_any_error(send, seconds, **options):
 
 def test_time_out_of_a_future_waits_for_a_step_that_comes_late(jobs):
     def send(job):
-        if is_rehearsal(job):
+        if is_trial_replay(job):
             until(lambda: glances.call_count > 1 or job._run.is_over)
         job.step("ship", ship)
 
     ship = flaky(OSError())
     with (
-        patch.object(run, "SIBLING_LAG_SECONDS", 0),
+        patch.object(run, "REPLAY_LAG_SECONDS", 0),
         patch.object(futures, "wait", wraps=futures.wait) as glances,
     ):
         check_final(jobs, refunding_after_any_error(send, 5))
 
 
-def test_pool_that_breaks_in_a_rehearsal_makes_the_failure_final(jobs):
+def test_pool_that_breaks_in_a_trial_replay_makes_the_failure_final(jobs):
     def connect(job):
-        if is_rehearsal(job):
+        if is_trial_replay(job):
             raise ConnectionError
 
     ship = flaky(OSError())
@@ -433,7 +433,7 @@ def test_pool_that_breaks_in_a_rehearsal_makes_the_failure_final(jobs):
 def test_job_that_timing_leads_two_ways_gets_a_warning(jobs, local, state):
     async def task(job):
         shipping = asyncio.ensure_future(job.step("ship", ship))
-        await asyncio.wait([shipping], timeout=0.01 if is_rehearsal(job) else 60)
+        await asyncio.wait([shipping], timeout=0.01 if is_trial_replay(job) else 60)
         if not shipping.done() or shipping.exception():
             await job.step("refund", int)
         await shipping

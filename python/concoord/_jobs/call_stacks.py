@@ -32,48 +32,48 @@ class Position(NamedTuple):
     offset: int
 
 
-Site = tuple[Position, ...]
+CallStack = tuple[Position, ...]
 """A stack without the frames of the `LIBRARIES`. The outermost call comes first."""
 
 
 class Loop(NamedTuple):
     """A `for` or `while` statement, or a comprehension."""
 
-    callers: Site
+    callers: CallStack
     file: str
     lines: range
     has_items: bool
     """False for `while`."""
 
-    def has(self, site: Site) -> bool:
+    def has(self, stack: CallStack) -> bool:
         """Return whether a site is inside of the loop."""
         depth = len(self.callers)
-        if len(site) <= depth or site[:depth] != self.callers:
+        if len(stack) <= depth or stack[:depth] != self.callers:
             return False
-        return site[depth].file == self.file and site[depth].line in self.lines
+        return stack[depth].file == self.file and stack[depth].line in self.lines
 
 
-def current() -> Site:
+def current() -> CallStack:
     """Return the site of the caller, within its thread or asyncio task."""
     frames = []
     frame: FrameType | None = sys._getframe(1)  # noqa: SLF001 - `inspect.stack` would read files
     while frame and frame.f_globals.get("__name__") not in STARTERS:
         frames.append(frame)
         frame = frame.f_back
-    return _site_of(reversed(frames))
+    return _stack_of(reversed(frames))
 
 
-def of_waiting(task: asyncio.Task[Any]) -> Site:
+def of_waiting(task: asyncio.Task[Any]) -> CallStack:
     """Return where another task is suspended."""
     frames = []
     awaited: Any = task.get_coro()
     while frame := getattr(awaited, "cr_frame", None):
         frames.append(frame)
         awaited = awaited.cr_await
-    return _site_of(frames)
+    return _stack_of(frames)
 
 
-def _site_of(frames: Iterable[FrameType]) -> Site:
+def _stack_of(frames: Iterable[FrameType]) -> CallStack:
     return tuple(
         Position(it.f_code.co_filename, it.f_code.co_firstlineno, it.f_lineno, it.f_lasti)
         for it in frames
@@ -81,13 +81,13 @@ def _site_of(frames: Iterable[FrameType]) -> Site:
     )
 
 
-def is_up_to(site: Site, last: Site) -> bool:
+def is_up_to(stack: CallStack, last: CallStack) -> bool:
     """Return whether a site is that one, or comes before it in the same function."""
-    for call, other in zip(site, last, strict=False):
+    for call, other in zip(stack, last, strict=False):
         if call != other:
             is_same_function = call.file == other.file and call.function_line == other.function_line
             return is_same_function and call < other
-    return site == last
+    return stack == last
 
 
 def identity(function: Any) -> object:
@@ -108,12 +108,12 @@ def identity(function: Any) -> object:
 
 
 @functools.lru_cache(maxsize=1024)
-def loop_around(site: Site, other: Site) -> Loop | None:
+def loop_around(stack: CallStack, other: CallStack) -> Loop | None:
     """Return the innermost loop that has both sites."""
-    for depth, call in reversed(list(enumerate(site))):
+    for depth, call in reversed(list(enumerate(stack))):
         for each in _loops_in(call.file):
-            loop = each._replace(callers=site[:depth])
-            if loop.lines.start >= call.function_line and loop.has(site) and loop.has(other):
+            loop = each._replace(callers=stack[:depth])
+            if loop.lines.start >= call.function_line and loop.has(stack) and loop.has(other):
                 return loop
     return None
 

@@ -16,7 +16,7 @@ from support.waiting import until
 
 from concoord import Caller
 from concoord._client.blocking import finish
-from concoord._jobs import rehearsal, run
+from concoord._jobs import run, trial_replay
 from concoord._jobs.lease import Phase
 from concoord.exception import JobFailedError
 from concoord.proxy.jobs import AsyncJob
@@ -24,7 +24,7 @@ from concoord.proxy.jobs import AsyncJob
 
 def attempts_of(jobs, task):
     handle = deploy(jobs, task, strict_steps=True).start()
-    with patch.object(rehearsal, "PATIENCE_SECONDS", 30):
+    with patch.object(trial_replay, "PATIENCE_SECONDS", 30):
         handle.result()
     shown = jobs.show(handle.id)
     assert not shown["warnings"]
@@ -33,7 +33,7 @@ def attempts_of(jobs, task):
 
 def check_final(jobs, task):
     with (
-        patch.object(rehearsal, "PATIENCE_SECONDS", 0.2),
+        patch.object(trial_replay, "PATIENCE_SECONDS", 0.2),
         pytest.raises(JobFailedError, match=r"'(all/)?ship' is final, since '(all/)?refund'"),
     ):
         deploy(jobs, task, strict_steps=True).start().result()
@@ -165,7 +165,7 @@ def test_new_step_waits_for_a_thread_that_is_behind_in_its_replay(jobs):
                 pending.result()
             job.step("s0", first)
 
-    with patch.object(run, "SIBLING_LAG_SECONDS", 30):
+    with patch.object(run, "REPLAY_LAG_SECONDS", 30):
         assert attempts_of(jobs, task) == 2
 
 
@@ -287,9 +287,9 @@ def test_time_out_of_a_held_step_is_not_taken_for_its_failure(jobs):
     check_final(jobs, task)
 
 
-def test_failure_stays_stored_if_the_worker_loses_the_job_in_a_rehearsal(jobs, local, either):
+def test_failure_stays_stored_if_the_worker_loses_the_job_in_a_trial_replay(jobs, local, either):
     async def later(job):
-        if isinstance(job._run, rehearsal.Rehearsal) and not lost:
+        if isinstance(job._run, trial_replay.TrialReplay) and not lost:
             lost.append(job._run._real_lease.enter(Phase.LEFT))
         await done(job.step("s1", int))
 

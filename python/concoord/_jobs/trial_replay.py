@@ -13,11 +13,11 @@ import math
 import time
 from typing import TYPE_CHECKING, Any
 
-from concoord._jobs import places
+from concoord._jobs import permits
 from concoord._jobs.attempt_end import Ask, Question
 from concoord._jobs.lease import JobLease, Phase
 from concoord._jobs.ledger import Role, Strictness, Try
-from concoord._jobs.run import GLANCE_SECONDS, LEAD_SECONDS_MAX, Run
+from concoord._jobs.run import CHECK_SECONDS, LEAD_SECONDS_MAX, Run
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
@@ -39,7 +39,7 @@ CANCELLATIONS_MAX = 10
 """So many are ignored by a held step. A scope of AnyIO cancels it in each turn of the loop."""
 
 
-class Rehearsal(Run):
+class TrialReplay(Run):
     """Follows a run whose task has raised."""
 
     def __init__(self, of: Run, question: Question) -> None:
@@ -54,7 +54,9 @@ class Rehearsal(Run):
         self._real_lease = of.lease
         self._question = question
         self._missing = set(question.wanted)
-        self._lender = places.Lender(is_wary=of.ledger.strictness is Strictness.STRICT_QUEUE)
+        self._lender = permits.Lender(
+            is_strict_queue=of.ledger.strictness is Strictness.STRICT_QUEUE
+        )
         self._is_closed = False
         self._idle_seconds = 0.0
         self._queued_seconds = 0.0
@@ -151,13 +153,13 @@ class Rehearsal(Run):
 
     async def _watch(self) -> None:
         while not self.is_over:
-            await self.lease.scheduler.sleep(GLANCE_SECONDS)
+            await self.lease.scheduler.sleep(CHECK_SECONDS)
             self._lender.unblock()
             # Unlike a clock, these stand still while the process does.
             if self._lender.waits_for_others and self._queued_seconds < PATIENCE_SECONDS_MAX:
-                self._queued_seconds += GLANCE_SECONDS
+                self._queued_seconds += CHECK_SECONDS
             else:
-                self._idle_seconds += GLANCE_SECONDS
+                self._idle_seconds += CHECK_SECONDS
             if self._idle_seconds > self._patience_seconds or time.monotonic() > self._deadline:
                 self._is_closed = True
 
