@@ -16,20 +16,20 @@ import collections
 import contextlib
 import contextvars
 import functools
-import sys
+import os
 import threading
 import time
 from concurrent import futures
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
-from concoord._jobs import run, scopes
+from concoord._jobs import patches, run, scopes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from types import FrameType
 
-    from concoord._jobs.step_threads import Submit, Work
+    from concoord._jobs.patches import Submit, Work
 
 
 class _Permit:
@@ -67,7 +67,6 @@ _lender: contextvars.ContextVar[Lender | None] = contextvars.ContextVar("lender"
 _open: dict[_Permit, bool] = {}
 """The places in semaphores whose blocks have not ended. They may outlast their rehearsal."""
 _watching: set[Lender] = set()
-_wrapping = threading.Lock()
 
 
 class Lender:
@@ -102,14 +101,14 @@ class Lender:
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
         """Note the places that a block takes, also in its threads and asyncio tasks."""
-        with _wrapping:
-            _wrap_semaphores()
-        _watching.add(self)
         outer = _lender.set(self)
         try:
+            _patches.begin_replay(self)
+            _watching.add(self)
             yield
         finally:
             self.end()
+            _patches.end_replay(self)
             _lender.reset(outer)
 
     def end(self) -> None:
@@ -259,61 +258,34 @@ class _Backlog:
             self._busy.discard(future)
 
 
-@functools.cache
-def _wrap_semaphores() -> None:
-    """Only `with` blocks count. A bare `acquire` may be the wait for a signal."""
-    _wrap_for_loop(asyncio.Semaphore)
-    _wrap_for_threads(threading.Semaphore)
+def _around_enter(
+    semaphore: threading.Semaphore, caller: FrameType
+) -> contextlib.AbstractContextManager[None]:
+    lenders = _lenders_of_thread()
+    if not lenders:
+        return contextlib.nullcontext()
+    return _entering(_Permit(semaphore, semaphore.release, _block_of(caller)), lenders)
 
 
-def _wrap_for_loop(cls: Any) -> None:
-    async def enter(self: Any) -> Any:
-        lender = _lender.get()
-        if lender is None or lender not in _watching:
-            return await plain_enter(self)
-        loop = asyncio.get_running_loop()
-        block = _block_of(sys._getframe(1))
-        permit = _Permit(self, lambda: loop.call_soon_threadsafe(self.release), block)
-        with _entering(permit, [lender]):
-            return await plain_enter(self)
-
-    async def acquire(self: Any) -> Any:
-        if sys._getframe(1).f_code is not plain_enter.__code__ and (lender := _lender.get()):
-            lender.note_exclusive_use(self)
-        return await plain_acquire(self)
-
-    async def leave(self: Any, *error: object) -> Any:
-        return await plain_exit(self, *error) if _must_release(self) else None
-
-    plain_enter = cls.__aenter__
-    plain_exit = cls.__aexit__
-    plain_acquire = cls.acquire
-    cls.acquire = acquire
-    cls.__aexit__ = leave
-    cls.__aenter__ = enter
+def _around_async_enter(
+    semaphore: asyncio.Semaphore, caller: FrameType
+) -> contextlib.AbstractContextManager[None]:
+    lender = _lender.get()
+    if lender is None or lender not in _watching:
+        return contextlib.nullcontext()
+    loop = asyncio.get_running_loop()
+    release = functools.partial(loop.call_soon_threadsafe, semaphore.release)
+    return _entering(_Permit(semaphore, release, _block_of(caller)), [lender])
 
 
-def _wrap_for_threads(cls: Any) -> None:
-    def enter(self: Any, *args: Any, **kwargs: Any) -> Any:
-        if args or kwargs or not (lenders := _lenders_of_thread()):
-            return plain_enter(self, *args, **kwargs)
-        with _entering(_Permit(self, self.release, _block_of(sys._getframe(1))), lenders):
-            return plain_enter(self)
+def _before_acquire(semaphore: threading.Semaphore) -> None:
+    for lender in _lenders_of_thread():
+        lender.note_exclusive_use(semaphore)
 
-    def leave(self: Any, *error: object) -> Any:
-        return plain_exit(self, *error) if _must_release(self) else None
 
-    def acquire(self: Any, *args: Any, **kwargs: Any) -> Any:
-        for each in _lenders_of_thread():
-            each.note_exclusive_use(self)
-        return plain_acquire(self, *args, **kwargs)
-
-    plain_acquire = cls.acquire
-    cls.acquire = acquire
-    plain_enter = cls.__enter__
-    plain_exit = cls.__exit__
-    cls.__exit__ = leave
-    cls.__enter__ = enter
+def _before_async_acquire(semaphore: asyncio.Semaphore) -> None:
+    if lender := _lender.get():
+        lender.note_exclusive_use(semaphore)
 
 
 def _lenders_of_thread() -> list[Lender]:
@@ -331,7 +303,12 @@ def _entering(permit: _Permit, lenders: list[Lender]) -> Iterator[None]:
         if any(it.of is permit.of and it in each.entered for it in _taken.get()):
             each.note_exclusive_use(permit.of)
     try:
+        # Before the wait for the permit, because the trial replay may end during that wait.
+        _patches.begin_block(permit)
         yield
+    except BaseException:
+        _patches.end_block(permit)
+        raise
     finally:
         for each in lenders:
             each.queued.discard(permit)
@@ -348,7 +325,7 @@ def _block_of(caller: FrameType) -> int | None:
     return id(caller) if {"__enter__", "__aenter__"}.isdisjoint(names) else None
 
 
-def _must_release(semaphore: object) -> bool:
+def _must_release(semaphore: object, caller: FrameType) -> bool:
     """Forget the place that the caller's caller leaves. Return False if that was lent.
 
     A generator may leave in another thread or asyncio task than it has entered in. If this takes
@@ -357,15 +334,27 @@ def _must_release(semaphore: object) -> bool:
     permits = [it for it in reversed(_open.copy()) if it.of is semaphore]
     if not permits:
         return True
-    caller = sys._getframe(1).f_back
     of_block = [it for it in permits if it.block == id(caller)]
-    of_thread_or_task = [
-        it for it in permits if it.thread_or_task == id(scopes.current_thread_or_task())
-    ]
+    thread_or_task = id(scopes.current_thread_or_task())
+    of_thread_or_task = [it for it in permits if it.thread_or_task == thread_or_task]
     of_anyone = [it for it in permits if it.block is None]
     for permit in (*of_block, *of_thread_or_task, *of_anyone):
         if _open.pop(permit, False):
             for each in _watching.copy():
                 each.entered.discard(permit)
+            _patches.end_block(permit)
             return permit.claim()
     return True
+
+
+_patches = patches.SemaphorePatches(
+    patches.SemaphoreHooks(
+        around_enter=_around_enter,
+        around_async_enter=_around_async_enter,
+        before_acquire=_before_acquire,
+        before_async_acquire=_before_async_acquire,
+        must_release=_must_release,
+    )
+)
+# The trial replays of the parent process never end in a child process.
+os.register_at_fork(after_in_child=_watching.clear)

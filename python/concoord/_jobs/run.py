@@ -50,6 +50,8 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
     from concurrent.futures import Future
 
+    from concoord._jobs.patches import Submit, Work
+
 CHECK_SECONDS = 0.02
 """How often a branch looks whether the other ones have come to rest."""
 
@@ -265,9 +267,7 @@ class Run:
             return ()
         return self.scopes.starter_of(asker) + call_stacks.current()
 
-    def _hand_over(
-        self, _pool: object, submit: step_threads.Submit, work: step_threads.Work
-    ) -> Future[Any]:
+    def _hand_over(self, _pool: object, submit: Submit, work: Work) -> Future[Any]:
         """Submit work for a pool. It stays a part of its step and its branch."""
 
         def follow() -> Any:

@@ -7,30 +7,27 @@ A thread gets `JobInterrupted` at its next line of Python. One that is blocked c
 neither its pool nor the exit of the process waits for it. Python has no public way to do any of it.
 """
 
-# ruff: noqa: SLF001 - see above
+# ruff: noqa: SLF001 - the functions of this module use private methods of `StepThreads`
 
 from __future__ import annotations
 
 import contextlib
 import contextvars
 import functools
-import sys
 import threading
 import weakref
-from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
+from concoord._jobs import patches
 from concoord.exception import JobInterrupted
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
+    from concurrent.futures import Future, ThreadPoolExecutor
 
-    Work = Callable[[], Any]
-    Submit = Callable[[Work], Future[Any]]
-    HandOver = Callable[[ThreadPoolExecutor, Submit, Work], Future[Any]]
+    from concoord._jobs.patches import HandOver, Submit, Work
 
 _current: contextvars.ContextVar[StepThreads | None] = contextvars.ContextVar("of", default=None)
-_left_behind: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
 
 
 class StepThreads:
@@ -72,7 +69,7 @@ class StepThreads:
             for thread, pool in self._busy.items():
                 _raise_in(thread, JobInterrupted)
                 if pool is not None:
-                    _leave_behind(thread)
+                    patches.abandon(thread)
             parts = list(self._parts)
         for part in parts:
             part.end()
@@ -97,17 +94,17 @@ class StepThreads:
                 if self._is_ended:
                     # The thread may go on to work that is not of this job.
                     _raise_in(thread, None)
-                    _take_back(thread)
+                    patches.take_back(thread)
 
-    def _submit(self, pool: ThreadPoolExecutor, submit: Any, work: Callable[[], Any]) -> Any:
+    def _submit(self, pool: ThreadPoolExecutor, submit: Submit, work: Work) -> Future[Any]:
         def owned() -> Any:
             with self.owning(), self._using_thread(pool):
                 return work()
 
         # Libraries still submit while they clean up after a cancellation.
         if self._is_ended:
-            return submit(pool, work)
-        future = self._hand_over(pool, functools.partial(submit, pool), owned)
+            return submit(work)
+        future = self._hand_over(pool, submit, owned)
         with self._lock:
             self._submitted.add(future)
         return future
@@ -121,20 +118,13 @@ def stoppable() -> contextlib.AbstractContextManager[None]:
 
 @functools.cache
 def watch_pools() -> None:
-    """From now on, note what jobs submit to pools of threads. Other callers are not affected."""
-    plain: Any = ThreadPoolExecutor.submit
+    """From now on, track the work that jobs submit to thread pools. Other work is not affected."""
+    patches.patch_thread_pools(_find_hand_over)
 
-    @functools.wraps(plain)
-    def submit(self: ThreadPoolExecutor, function: Any, /, *args: Any, **kwargs: Any) -> Any:
-        threads = _current.get()
-        # The pools of interpreters pickle their functions.
-        if threads is None or type(self).__module__ == "concurrent.futures.interpreter":
-            return plain(self, function, *args, **kwargs)
-        return threads._submit(self, plain, functools.partial(function, *args, **kwargs))
 
-    ThreadPoolExecutor.submit = submit  # type: ignore[method-assign,assignment]
-    # These run in reverse order, so the pools have ended their other threads before.
-    threading._threading_atexits.insert(0, _exit_without_left_threads)  # type: ignore[attr-defined]
+def _find_hand_over() -> HandOver | None:
+    threads = _current.get()
+    return threads._submit if threads else None
 
 
 def _raise_in(thread: threading.Thread, error: type[BaseException] | None) -> None:
@@ -145,29 +135,3 @@ def _raise_in(thread: threading.Thread, error: type[BaseException] | None) -> No
         return
     pending = None if error is None else ctypes.py_object(error)
     ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), pending)
-
-
-def _leave_behind(thread: threading.Thread) -> None:
-    """Let nobody wait for a thread. It keeps its place, so its pool starts no other one."""
-    _left_behind.add(thread)
-    vars(thread)["join"] = lambda timeout=None: None
-
-
-def _take_back(thread: threading.Thread) -> None:
-    _left_behind.discard(thread)
-    vars(thread).pop("join", None)
-
-
-class _StopWaiting(BaseException):
-    """Leaves the function in which Python waits for threads. The rest of the exit is as usual."""
-
-
-def _exit_without_left_threads() -> None:
-    if not any(it.is_alive() and not it.daemon for it in _left_behind):
-        return
-    spared = {*_left_behind, threading.current_thread()}
-    while others := [it for it in threading.enumerate() if not it.daemon and it not in spared]:
-        others[0].join()
-    report = sys.unraisablehook
-    sys.unraisablehook = lambda it: None if it.exc_type is _StopWaiting else report(it)
-    raise _StopWaiting

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
 
     from concoord._jobs.branches import Ending
-    from concoord._jobs.step_threads import Submit, Work
+    from concoord._jobs.patches import Submit, Work
 
 PATIENCE_SECONDS = 2
 """A rehearsal ends if the task asks for nothing in this time, plus the duration of its run."""
