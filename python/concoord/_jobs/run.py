@@ -578,7 +578,7 @@ class Run:
         scheduler = self.lease.scheduler
         if not self.is_in_step:
             await self.let_steps_end()
-        if isinstance(scheduler, LoopScheduler) and scheduler.is_in_branch():
+        if isinstance(scheduler, LoopScheduler) and scheduler.is_in_child():
             # With `asyncio.wait`, the task would take this branch for one that is done.
             scheduler.cancel()
             raise asyncio.CancelledError

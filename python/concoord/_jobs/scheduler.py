@@ -63,15 +63,15 @@ class LoopScheduler:
         """Begin a run."""
         self.lock = asyncio.Lock()
         self.main: asyncio.Task[Any] | None = None
-        self._branches: set[asyncio.Task[Any]] = set()
+        self._children: set[asyncio.Task[Any]] = set()
         self._tickets: list[tuple[float, asyncio.Event]] = []
         self._is_cancelled = False
 
     @contextlib.contextmanager
     def ticket(self, number: float) -> Iterator[asyncio.Event]:
         """Hold back all greater numbers during a block."""
-        if self.is_in_branch() and (branch := asyncio.current_task()):
-            self._branches.add(branch)
+        if self.is_in_child() and (child := asyncio.current_task()):
+            self._children.add(child)
         entry = number, asyncio.Event()
         bisect.insort(self._tickets, entry, key=lambda it: it[0])
         try:
@@ -89,24 +89,24 @@ class LoopScheduler:
                 ticket.clear()
                 await ticket.wait()
                 turns = 0
-            elif turns < (SETTLE_TURNS if self._branches else 1):
+            elif turns < (SETTLE_TURNS if self._children else 1):
                 await asyncio.sleep(0)
                 turns += 1
             else:
                 return
 
-    def is_in_branch(self) -> bool:
+    def is_in_child(self) -> bool:
         """Return whether the caller is a branch."""
         return asyncio.current_task() is not self.main
 
     def is_awaited(self) -> bool:
         """Return whether anything waits for the caller. Nothing does for the loser of a race."""
         # asyncio has no public way to ask that.
-        return not self.is_in_branch() or bool(getattr(asyncio.current_task(), "_callbacks", True))
+        return not self.is_in_child() or bool(getattr(asyncio.current_task(), "_callbacks", True))
 
     def cancel(self) -> None:
         """Cancel the task and its branches. Their `finally` blocks are not interrupted again."""
         if self.main and not self._is_cancelled:
             self._is_cancelled = True
-            for each in self.main, *self._branches:
+            for each in self.main, *self._children:
                 each.cancel()
