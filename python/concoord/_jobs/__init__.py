@@ -1,6 +1,19 @@
 """The client's side of jobs: tasks, and the workers that run them.
 
-worker ─▶ execution ─▶ task ─▶ job ─▶ run ─┬─▶ ledger      which steps have ended, and how
-or local      ▼                 ▼      ▲   ├─▶ scheduler   threads or asyncio
-         attempt_end       races, retries  └─▶ lease       the calls to the queue
+A *task* is the user's function, and a *job* is one stored request to call that function. The
+asyncio kind of task is always called an "asyncio task" here. A *run* is one call of the task for a
+job. A job may need many runs, because a run ends when the task sleeps, waits or raises.
+
+Each run begins at the first line of the task. The task *asks for a step* by calling `job.step`,
+`job.sleep` or a similar method. If an earlier run has stored the step's *outcome* (a result, a
+failure or a cancellation), the step returns or raises that outcome without calling the step's
+function. This is called a *replay*. A *strict* task is a task with `strict_steps`.
+
+    worker ─▶ execution ─▶ task ─▶ job ─▶ run ─┬─▶ ledger      which steps have ended, and how
+    or local      ▼                 ▼      ▲   ├─▶ scheduler   threads or asyncio
+             attempt_end       races, retries  └─▶ lease       the calls to the queue
+
+When a task raises, `attempt_end` decides which failed steps run again. That module uses
+`trial_replay`, `permits`, `batches` and `call_stacks`. All patches of the standard library are in
+`patches`.
 """

@@ -1,13 +1,33 @@
-"""Decides what the exception that ends an attempt means for the failures of its steps.
+"""Decides which failed steps run again after a task has raised an exception.
 
-The failures that have caused it are forgotten, so their steps run again. But if a step has begun in
-reaction to a failure, the job has taken the way of that failure. With `strict_steps`, the failure
-is then *final*. Otherwise the job gets a warning.
+Usually the queue forgets the failures that caused the exception, so the next attempt runs their
+steps again. That is wrong if a later step has *reacted* to such a failure:
 
-A step in the handler of a failure is a reaction. For any other later step, a `Rehearsal` decides.
-That calls no step's function, so it proves nothing about inner steps, nor about the further items
-of a batch, nor about a step that follows a time-out. In a strict queue these are reactions, too.
-Any other strict task gets a warning.
+    try:
+        job.step("ship", ship)
+    except ConnectionError:
+        job.step("refund", refund)
+        raise
+
+If `ship` ran again, the job could refund and ship. So in a strict task, a failure with a reaction
+is *final*: the failure stays stored, and the job is dead if the task raises that failure. Any other
+task runs the step again, and gets a warning.
+
+The decision has four parts:
+
+1. `_candidates` finds the failures that would run again.
+2. `_later_steps` finds the steps that began after each candidate, with the `_Evidence` that the
+   step is a reaction. A step in the failure's `except` block is certainly a reaction. A step in
+   another thread may be unrelated.
+3. For the uncertain steps of a strict task, `question` asks for a *trial replay* (see
+   `trial_replay.py`). That replays the task while the failed steps are *held*, which means that
+   they neither return nor raise. A step that the task still reaches is not a reaction.
+4. `judge` combines the evidence with the answer of the trial replay.
+
+A trial replay can't judge three kinds of steps: inner steps, because it calls no step's function;
+later items of a batch (see `batches.py`), because they wait for the held item; and steps after a
+pause, because the pause may be a time-out on the held step. A strict queue treats these steps as
+reactions. A task that is strict only by its own option gets a warning instead.
 """
 
 from __future__ import annotations
@@ -33,61 +53,79 @@ REMEDY = "With Jobs(strict_steps=True), such a failure is final"
 
 
 class Ask(NamedTuple):
-    """A try of a step, in any run."""
+    """Identifies one try of a step across runs: its name, and how often that name failed before."""
 
     name: str
     nth: int
 
 
 class Question(NamedTuple):
-    """Whether the task asks for the `wanted` steps while the `held` ones don't end."""
+    """What a trial replay must find out: whether certain steps begin without the failures."""
 
     held: set[StepKey]
+    """The keys of the failures that the trial replay holds back."""
     wanted: set[Ask]
+    """The steps that may be reactions. The trial replay ends once the task has reached them all."""
     races: set[str]
-    """The races that have both kinds of steps."""
+    """The names of the races that contain wanted steps. The trial replay enters these races."""
     concerns_earlier_run: bool
+    """Whether a wanted step is stored from an earlier run, and the failed run did not reach it."""
 
 
 class Answer(NamedTuple):
-    """What the task has asked for in a rehearsal before it got a held failure."""
+    """The result of a trial replay."""
 
     reached: set[Ask]
+    """The steps that the task asked for while the failures were still held back."""
     delayed: set[Ask]
-    """Those that have followed an idle wait: a sleep, or a time-out on a held step."""
+    """The reached steps that followed a pause. The pause may be a time-out on a held step."""
 
 
 class TryEnd(NamedTuple):
-    """The inner failures that run again in the next try of a step."""
+    """The decision after one try of a `job.step_with` step has failed."""
 
     repeated: list[Try]
+    """The failed inner steps that run again in the next try."""
     warning: str | None = None
 
 
 class AttemptEnd(NamedTuple):
-    """What the queue is told besides the exception."""
+    """The decision after a task has raised. The worker sends it to the queue with the exception."""
 
     retried: list[StepKey]
+    """The keys of the stored failures that the queue forgets, so that their steps run again."""
     is_fatal: bool
+    """Whether the job is dead at once, even if it has attempts left."""
     advice: str | None = None
+    """A text that is appended to the job's error."""
     warning: str | None = None
 
 
 class _Evidence(enum.Enum):
-    """How plain it is that a later step reacts to a failure."""
+    """How strongly the run suggests that a later step reacts to a failure. Strongest first."""
 
     CERTAIN = enum.auto()
+    """The step is in the failure's handler, or one function asked for both steps in sequence.
+
+    That function is the task, the function of a step, or a branch of a race. A step that the task
+    asked for while a cancellation was on its way to the failed step counts, too.
+    """
     LIKELY = enum.auto()
-    """The code that has asked for it has got the failure, or has started the failed work."""
+    """The step comes from the child that got the failure, or from the parent of that child.
+
+    A child is a thread or an asyncio task that the task, a step's function or a race branch
+    started.
+    """
     POSSIBLE = enum.auto()
+    """The step comes from a child thread or asyncio task that did not get the failure."""
     LATER_ITERATION = enum.auto()
-    """It is in a later turn of the loop that has asked for the failed step."""
+    """The step is in a later iteration of the loop that asked for the failed step."""
     SKIPPED = enum.auto()
-    """It is from an earlier run, and this one has not reached it."""
+    """An earlier run stored the step after the failure, and this run did not reach the step."""
 
 
 class _LaterStep(NamedTuple):
-    """A step that has begun after a failure."""
+    """A step that began after a failure, and so may be a reaction to that failure."""
 
     failure: Try
     step: Ask
@@ -95,17 +133,21 @@ class _LaterStep(NamedTuple):
     evidence: _Evidence
     races: set[str]
     within: Try | None = None
-    """The step whose function has asked for it, if the failure is inside of that, too."""
+    """The outer step whose function contains both this step and the failure, if there is one."""
     batch_item: Ask | None = None
-    """The first step of its item, if that may have waited for the failure as a part of a batch."""
+    """If this step looks like part of a later item of a batch: the first step of that item."""
 
     def is_in_batch(self, reached: set[Ask] | None) -> bool:
-        """Return whether its item has waited. Otherwise the step has waited for another reason."""
+        """Return whether the step came after the failure only because its batch item had to wait.
+
+        If the trial replay has reached the item's first step, the item did not wait for the failed
+        step. Then the batch does not explain why this step came later.
+        """
         return self.batch_item is not None and self.batch_item not in (reached or ())
 
 
 def question(ledger: Ledger, error: BaseException) -> Question | None:
-    """Return what a rehearsal must show before `judge` can decide, if anything."""
+    """Return the question for a trial replay, or None if `judge` can decide without one."""
     if not ledger.strictness.is_strict:
         return None
     causes = failures.causes(error, is_strict=True)
@@ -128,7 +170,7 @@ def question(ledger: Ledger, error: BaseException) -> Question | None:
 
 
 def judge(ledger: Ledger, error: BaseException, answer: Answer) -> AttemptEnd:
-    """Decide for a task that has raised this."""
+    """Decide which failed steps run again after the task has raised `error`."""
     is_strict = ledger.strictness.is_strict
     causes = failures.causes(error, is_strict=is_strict)
     candidates = _candidates(ledger, causes)
@@ -141,7 +183,8 @@ def judge(ledger: Ledger, error: BaseException, answer: Answer) -> AttemptEnd:
     culprits = [it for it in failed if id(it.error) in causes]
     final = [it for it in culprits if it in reactions] if is_strict else []
     if final:
-        # Each further attempt would get the same exception.
+        # The task has raised a final failure. Each further attempt would replay that failure and
+        # raise it again, so the job is dead at once.
         reason = (
             f"the failure of {final[0].name!r} is final, since {reactions[final[0]]!r} has begun "
             "after it. "
@@ -164,13 +207,14 @@ def judge(ledger: Ledger, error: BaseException, answer: Answer) -> AttemptEnd:
         failure, reaction = next(iter(reactions.items()))
         warning = (
             f"the step {failure.name!r} will run again, although {reaction!r} has begun after its "
-            "failure, so the job may take both ways. With strict_steps=True, the failure is final"
+            "failure, so the job may have the effects of both steps. With strict_steps=True, the "
+            "failure is final"
         )
     return AttemptEnd(keys, is_fatal, advice, warning)
 
 
 def judge_try(ledger: Ledger, step: Try, error: BaseException) -> TryEnd:
-    """Decide for a step with retries that has raised this."""
+    """Decide which failed inner steps run again after a `job.step_with` step has raised `error`."""
     inner = [it for it in ledger.failed if it.is_inside(step)]
     if not inner:
         return TryEnd([])
@@ -184,7 +228,11 @@ def judge_try(ledger: Ledger, step: Try, error: BaseException) -> TryEnd:
 
 
 def passed_over(ledger: Ledger, reached: set[Ask]) -> list[Step]:
-    """Return the stored steps that a failed run has skipped, although it has got a later result."""
+    """Return the stored steps that a failed run skipped, although it reached a later result.
+
+    Steps that the trial replay has `reached` are left out: the run only raised before it got to
+    them.
+    """
     outcomes = (it.outcome for it in list(ledger.tries) if it.outcome)
     last = max((it.number for it in outcomes if it.failed_try is None), default=-1)
     earlier = (it for it in ledger.skipped() if it.number < last)
@@ -192,7 +240,11 @@ def passed_over(ledger: Ledger, reached: set[Ask]) -> list[Step]:
 
 
 def partial_copy(ledger: Ledger, error: BaseException) -> Step | None:
-    """Return a stored failure, if the task has raised this for want of a part of its exception."""
+    """Return the stored failure whose incomplete copy has caused `error`, if there is one.
+
+    Not all attributes of an exception can be stored. A task that uses a missing attribute of a
+    replayed exception raises an error that the first run did not raise.
+    """
     of_steps = {id(it.error) for it in ledger.failed}
     for each in ledger.failed:
         outcome = each.outcome
@@ -204,10 +256,12 @@ def partial_copy(ledger: Ledger, error: BaseException) -> Step | None:
 
 
 def _candidates(ledger: Ledger, causes: set[int]) -> set[Try]:
-    """Return the failures that end the attempt.
+    """Return the failures whose steps would run again, unless a later step has reacted to them.
 
-    These are its causes, the steps inside of those, those that were cancelled along with them, and
-    the tries that a loop has made just before. So is a new failure if no step began after it.
+    - The failures that caused the task's exception, including the failures of inner steps.
+    - The cancellations of steps that ran at the same time as such a failure.
+    - The earlier tries of these steps, if the task repeated a step with no other step in between.
+    - Each failure of this run after which no step began.
     """
     culprits = {id(it.error): it for it in ledger.failed if id(it.error) in causes}.values()
     found = set()
@@ -222,7 +276,7 @@ def _candidates(ledger: Ledger, causes: set[int]) -> set[Try]:
 
 
 def _later_steps(ledger: Ledger, candidates: set[Try]) -> Iterator[_LaterStep]:
-    """Yield the steps that may be reactions to these failures."""
+    """Yield each step that may be a reaction to one of the candidate failures."""
 
     def ask_of(step: Try) -> Ask:
         return Ask(step.name, first[step.name] if step in candidates else step.nth)
@@ -231,7 +285,8 @@ def _later_steps(ledger: Ledger, candidates: set[Try]) -> Iterator[_LaterStep]:
     skipped = ledger.skipped()
     has_batches = ledger.strictness is Strictness.STRICT_TASK
     batches = Batches(ledger)
-    # A rehearsal holds the first of the tries that would run again, so it reaches no later one.
+    # If a step failed several times, a trial replay holds its first candidate try, and never
+    # reaches the later tries. So the first try stands for all tries of that name.
     first = {it.name: it.nth for it in sorted(candidates, key=lambda it: -it.nth)}
     for failure in ledger.failed[:]:
         outcome = failure.outcome
@@ -243,7 +298,8 @@ def _later_steps(ledger: Ledger, candidates: set[Try]) -> Iterator[_LaterStep]:
             is_handler = failure in step.handles
             work = id(step.stack), step.function
             if work in seen_in_loop and step.asker == failure.asker and not is_handler:
-                continue  # one sequel stands for all turns
+                # An earlier iteration of the loop has already yielded this same call.
+                continue
             is_repetition = step.name == failure.name and step in candidates
             if is_repetition or not (evidence := _evidence(step, failure)):
                 continue
@@ -270,7 +326,9 @@ def _later_steps(ledger: Ledger, candidates: set[Try]) -> Iterator[_LaterStep]:
 
 
 def _evidence(step: Try, failure: Try) -> _Evidence | None:
-    # A task may ask for its next step before a cancellation has reached the last one.
+    """Return how strongly `step` seems to react to `failure`, or None if it can't be a reaction."""
+    # After `cancel()`, the task may ask for its next step before the cancellation has reached the
+    # cancelled step. That next step still reacts to the cancellation.
     is_cancelled = failure.outcome is not None and failure.outcome.kind == CANCELLATION
     if failure in step.handles or (is_cancelled and step.asked < failure.ended < step.began):
         return _Evidence.CERTAIN
@@ -282,17 +340,24 @@ def _evidence(step: Try, failure: Try) -> _Evidence | None:
 
 
 def _is_in_view(step: Try, failure: Try) -> bool:
-    """Return whether a step counts by itself. Otherwise the step or race around either one does."""
+    """Return whether a step is compared with a failure directly.
+
+    That is not so if the two are in different outer steps, or if the step is in a race that does
+    not contain the failure. The outer step or the race is then compared instead.
+    """
     if not step.races <= failure.races:
         return False
     return bool(_around(step, failure)) or (step.may_be_outside and failure.may_be_outside)
 
 
 def _around(step: Try, failure: Try) -> Try | None:
+    """Return the outer step whose function contains both the step and the failure, if any."""
     outer = step.within
     if not outer or not failure.is_inside(outer):
         return None
-    # A step that has succeeded repeats no inner one, so only a sibling's failure could run again.
+    # A plain thread is only guessed to belong to the outer step. If the outer step has succeeded,
+    # its real inner steps never run again. So the failure matters only if the guess was wrong, and
+    # both steps are treated as being outside.
     is_beside = outer.error is None and step.may_be_outside and failure.may_be_outside
     return None if is_beside else outer
 
@@ -300,7 +365,7 @@ def _around(step: Try, failure: Try) -> Try | None:
 def _reactions(
     later_steps: list[_LaterStep], strictness: Strictness, answer: Answer | None
 ) -> dict[Try, str]:
-    """Return each failure that has a reaction, with the name of that step."""
+    """Map each failure that has a reaction to the name of the reacting step."""
     found: dict[Try, str] = {}
     reached = answer.reached if answer else None
     proven = answer.reached - answer.delayed if answer else set()
@@ -321,20 +386,28 @@ def _reactions(
 
 
 def _timed(later_steps: list[_LaterStep], delayed: set[Ask]) -> str | None:
-    """Return the warning for a failure that runs again, although a time-out may stand in for it."""
+    """Return a warning if a retried failure is followed by a step that came after a pause.
+
+    The pause may have been a time-out on the held step. Then the later step is a reaction after
+    all.
+    """
     for each in later_steps:
         if each.step in delayed and each.kind == STEP:
             return (
                 f"the step {each.failure.name!r} will run again, although {each.step.name!r} has "
-                "begun after its failure, and follows a sleep or a time-out. If it is a reaction, "
-                "the job may take both ways: use job.timeout. For a pause, use job.sleep. "
-                f"{REMEDY}"
+                "begun after its failure, and follows a sleep or a time-out. If the later step "
+                "reacts to the failure, as a refund does, the job may have the effects of both "
+                f"steps: use job.timeout. For a pause, use job.sleep. {REMEDY}"
             )
     return None
 
 
 def _unproven(later_steps: Iterable[_LaterStep]) -> str | None:
-    """Return the warning for inner failures that run again without a rehearsal."""
+    """Return a warning if a retried failure is followed by another step inside the same outer step.
+
+    A trial replay calls no step's function, so it can't show that the later inner step is
+    independent.
+    """
     for each in later_steps:
         if (
             each.within
@@ -344,26 +417,28 @@ def _unproven(later_steps: Iterable[_LaterStep]) -> str | None:
         ):
             return (
                 f"the step {each.failure.name!r} will run again, although {each.step.name!r} has "
-                "begun beside it after its failure. To let strict_steps check that this is no "
-                f"reaction, move both out of the step {outer.name!r}. {REMEDY}"
+                "begun in another thread or task after its failure. To let strict_steps check that "
+                "the later step does not react to the failure, as a refund does, "
+                f"move both out of the step {outer.name!r}. {REMEDY}"
             )
     return None
 
 
 def _batched(later_steps: list[_LaterStep], reached: set[Ask] | None) -> str | None:
-    """Return the warning for a failure that runs again, although its batch has gone on."""
+    """Return a warning if a retried failure is followed by a step that looks like a batch item."""
     for each in later_steps:
         if each.is_in_batch(reached) and each.kind != SLEEP:
             return (
                 f"the step {each.failure.name!r} will run again, since {each.step.name!r} looks "
-                "like the next item of a batch. If it is a reaction to the failure, ask for it in "
-                f"the except block, or the job may take both ways. {REMEDY}"
+                "like the next item of a batch. If the later step reacts to the failure, as a "
+                "refund does, move it into the except block. Otherwise the job may have the "
+                f"effects of both steps. {REMEDY}"
             )
     return None
 
 
 def _without(candidates: set[Try], final: set[Try]) -> set[Try]:
-    """Leave out these failures, and the tries that `step_with` has made before them."""
+    """Return the candidates without the final failures and their earlier `job.step_with` tries."""
     left = set(candidates)
     for each in final:
         left.discard(each)
@@ -375,7 +450,7 @@ def _without(candidates: set[Try], final: set[Try]) -> set[Try]:
 
 
 def _advice(ledger: Ledger, kept: list[Try]) -> str | None:
-    """Name the remedy for a task that raises because of a failure that it has caught."""
+    """Return advice for a task that may have raised because of a caught, still stored failure."""
     names = [it.name for it in kept if not it.is_hidden and not ledger.has_result(it.name)]
     if not names or ledger.strictness is Strictness.V2_1:
         return None

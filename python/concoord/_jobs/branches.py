@@ -1,4 +1,7 @@
-"""The branches of `job.race` and `job.timeout`, as their steps see them."""
+"""The state of a `job.race` or `job.timeout`, as far as the steps inside need it.
+
+A *branch* is one of the functions that compete in a race. `races.py` runs the branches.
+"""
 
 from __future__ import annotations
 
@@ -9,14 +12,17 @@ from typing import Any, NamedTuple
 
 
 class Ending(NamedTuple):
-    """What a step returns, or what it raises."""
+    """How a step or a branch has ended: with a value, or with an exception."""
 
     value: Any = None
     error: BaseException | None = None
 
 
 class Win(NamedTuple):
-    """How the first branch has ended."""
+    """The key of a branch that has ended, and how it ended.
+
+    Only the first `Win` of a race counts.
+    """
 
     key: str
     ending: Ending
@@ -24,24 +30,27 @@ class Win(NamedTuple):
 
 @dataclasses.dataclass(eq=False)
 class Race:
-    """Branches of which the first to end counts."""
+    """A set of branches. The first branch that ends decides the outcome."""
 
     name: str
     catch_up_until: float
-    """Until this monotonic time, a thread with new work waits for those that still replay."""
+    """Until this monotonic time, a branch delays new steps while other branches still replay."""
     branches: list[Branch] = dataclasses.field(default_factory=list)
     wins: list[Win] = dataclasses.field(default_factory=list)
-    """Only the first one counts. Threads may append at the same time."""
+    """The ends of the branches in their order.
+
+    It is a list, since threads may end at the same time.
+    """
     is_over: bool = False
 
     def end(self, win: Win) -> None:
-        """Note the end of a branch. From now on, none begins a step."""
+        """Note that a branch has ended. From now on, no branch of this race begins a step."""
         self.wins.append(win)
         self.is_over = True
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether a branch may still win by what earlier runs have stored."""
+        """Whether a branch is still replaying, and so might win without any new step."""
         if self.is_over or time.monotonic() > self.catch_up_until:
             return False
         return not all(it.has_caught_up for it in self.branches)
@@ -49,22 +58,24 @@ class Race:
 
 @dataclasses.dataclass(eq=False)
 class Branch:
-    """A part of a task that runs in a thread or an asyncio task of its own."""
+    """One function of a race. It runs in its own thread or asyncio task."""
 
     race: Race
     prefix: str
-    """The names of its steps begin with this, so they differ from all outside of the race."""
+    """The prefix for the names of the branch's steps. It makes these names unique in the job."""
     outer: Branch | None
+    """The branch that contains this branch's race, if races are nested."""
     has_caught_up: bool = False
+    """Whether the branch has finished its replay, and has reached a new step."""
 
     @property
     def lineage(self) -> list[Branch]:
-        """The branch itself, and those that enclose it."""
+        """The branch itself, followed by the branches that enclose it."""
         return [self, *self.outer.lineage] if self.outer else [self]
 
     @property
     def has_lost(self) -> bool:
-        """Whether its race is over, or one that encloses it."""
+        """Whether the branch's race, or a race that encloses it, is over."""
         return any(it.race.is_over for it in self.lineage)
 
 

@@ -1,4 +1,14 @@
-"""Where in its code a task asks for a step."""
+"""Records where in its source code a task asks for a step, and finds the loops around that call.
+
+`batches.py` uses this to recognize the next item of a loop:
+
+    for order in orders:
+        job.step(f"ship {order}", ship, order)
+
+All these steps have equal call stacks. `loop_around` parses the source file of each call in such a
+stack, and finds the `for` statement by its line numbers. If the source is not available, no loop is
+found.
+"""
 
 from __future__ import annotations
 
@@ -16,37 +26,42 @@ if TYPE_CHECKING:
     from types import FrameType
 
 STARTERS = {"concoord._jobs.execution", "asyncio.events", "concurrent.futures.thread", "threading"}
-"""The modules that call a task, or a part of it that runs beside others."""
+"""A call stack ends at these modules. They call the task, or start a thread or an asyncio task."""
 
 LIBRARIES = "concoord.", "asyncio."
+"""The frames of modules with these prefixes are left out of a call stack."""
 
 WRAPPERS_MAX = 20
+"""`identity` unwraps at most this many layers, since `__wrapped__` may form a cycle."""
 
 
 class Position(NamedTuple):
-    """A call in a function."""
+    """The position of one call in the source code."""
 
     file: str
     function_line: int
+    """The first line of the function that contains the call."""
     line: int
     offset: int
+    """The offset in the function's bytecode, which tells apart two calls on one line."""
 
 
 CallStack = tuple[Position, ...]
-"""A stack without the frames of the `LIBRARIES`. The outermost call comes first."""
+"""The calls that lead to a step, without the frames of `LIBRARIES`. The outermost comes first."""
 
 
 class Loop(NamedTuple):
     """A `for` or `while` statement, or a comprehension."""
 
     callers: CallStack
+    """The calls that lead to the function with the loop."""
     file: str
     lines: range
     has_items: bool
-    """False for `while`."""
+    """Whether the loop iterates over items. This is False for a `while` loop."""
 
     def has(self, stack: CallStack) -> bool:
-        """Return whether a site is inside of the loop."""
+        """Return whether a call stack passes through the lines of this loop."""
         depth = len(self.callers)
         if len(stack) <= depth or stack[:depth] != self.callers:
             return False
@@ -54,7 +69,7 @@ class Loop(NamedTuple):
 
 
 def current() -> CallStack:
-    """Return the site of the caller, within its thread or asyncio task."""
+    """Return the caller's call stack, back to the start of its thread or asyncio task."""
     frames = []
     frame: FrameType | None = sys._getframe(1)  # noqa: SLF001 - `inspect.stack` would read files
     while frame and frame.f_globals.get("__name__") not in STARTERS:
@@ -64,7 +79,7 @@ def current() -> CallStack:
 
 
 def of_waiting(task: asyncio.Task[Any]) -> CallStack:
-    """Return where another task is suspended."""
+    """Return the call stack at which another asyncio task is suspended."""
     frames = []
     awaited: Any = task.get_coro()
     while frame := getattr(awaited, "cr_frame", None):
@@ -82,7 +97,7 @@ def _stack_of(frames: Iterable[FrameType]) -> CallStack:
 
 
 def is_up_to(stack: CallStack, last: CallStack) -> bool:
-    """Return whether a site is that one, or comes before it in the same function."""
+    """Return whether `stack` equals `last`, or comes earlier than `last` in the same function."""
     for call, other in zip(stack, last, strict=False):
         if call != other:
             is_same_function = call.file == other.file and call.function_line == other.function_line
@@ -91,7 +106,11 @@ def is_up_to(stack: CallStack, last: CallStack) -> bool:
 
 
 def identity(function: Any) -> object:
-    """Return what is equal for the function of each item, such as a lambda in a loop."""
+    """Return a value that is equal for functions with the same code.
+
+    For example, a loop creates a new lambda or `functools.partial` for each item, but all of them
+    have one identity.
+    """
     for _ in range(WRAPPERS_MAX):
         if type(function) is functools.partial:
             function = function.func
@@ -109,7 +128,7 @@ def identity(function: Any) -> object:
 
 @functools.lru_cache(maxsize=1024)
 def loop_around(stack: CallStack, other: CallStack) -> Loop | None:
-    """Return the innermost loop that has both sites."""
+    """Return the innermost loop that contains both call stacks, if there is one."""
     for depth, call in reversed(list(enumerate(stack))):
         for each in _loops_in(call.file):
             loop = each._replace(callers=stack[:depth])
@@ -120,7 +139,7 @@ def loop_around(stack: CallStack, other: CallStack) -> Loop | None:
 
 @functools.lru_cache(maxsize=64)
 def _loops_in(file: str) -> list[Loop]:
-    """Return them without callers, the shortest first."""
+    """Return the loops in a source file, the shortest first. Their `callers` are empty."""
     try:
         tree = ast.parse("".join(linecache.getlines(file)))
     except (SyntaxError, ValueError):  # the file has changed

@@ -59,7 +59,10 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
         return cast("Nothing", self._call("keep_finished", to_seconds("seconds", seconds)))
 
     async def _call_new(self, method: str, *args: Any) -> Any:
-        """Call a method that the class of an earlier release lacks."""
+        """Call a method that older classes `Jobs` lack.
+
+        If it is missing, the error names the upgrade.
+        """
         try:
             return await self._awaited_result(self._call(method, *args))
         except NoSuchMethodError as error:
@@ -86,7 +89,7 @@ class BaseHandle(Generic[Changed]):
         """Run a dead or cancelled job again, with its stored steps. Return False for any other.
 
         With `failed_steps`, the steps whose failures are stored run again, too. The job may then
-        take another way than before.
+        take another branch than before, for example ship after a refund.
         """
         if failed_steps:
             return cast("Changed", self._jobs._retry_failed_steps(self.id))  # noqa: SLF001 - of this module
@@ -119,7 +122,8 @@ class BaseHandle(Generic[Changed]):
                 message = f"the job {self.id!r} is still {state} after {timeout:g} s"
                 raise TimeoutError(message)
             state, result, error = await self._outcome("wait", seconds)
-            if state == DONE and result is None:  # too large for all that have waited
+            # The queue omits a result that is too large to send to all waiting clients at once.
+            if state == DONE and result is None:
                 state, result, error = await self._outcome()
         return state, result, error
 

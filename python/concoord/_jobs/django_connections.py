@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 def close_old() -> None:
-    """Do that for this thread, if the program uses Django's databases."""
+    """Close this thread's broken and expired connections, if the program uses Django."""
     try:
         if database := _database():
             database.close_old_connections()
@@ -32,18 +32,19 @@ def close_all() -> None:
 
 
 async def with_own_thread(work: Awaitable[T]) -> T:
-    """Give the queries of a coroutine their own thread and connections, as a request has."""
+    """Await `work` with its own thread and connections for Django's queries, as a request has."""
     if not _database():
         return await work
     asgiref = sys.modules["asgiref.sync"]
     context = asgiref.ThreadSensitiveContext()
-    # Entering it would keep the context of a request in which the worker was started.
+    # Set the variable directly. `async with context` would keep an outer context, which exists if
+    # the worker was started during a request.
     outer = asgiref.SyncToAsync.thread_sensitive_context.set(context)
     try:
         return await work
     finally:
         asgiref.SyncToAsync.thread_sensitive_context.reset(outer)
-        # A cancelled query may still occupy the thread, so nothing waits for it.
+        # A cancelled query may still occupy the thread, so don't wait for the thread.
         if pool := asgiref.SyncToAsync.context_to_thread_executor.pop(context, None):
             pool.submit(close_all)
             pool.shutdown(wait=False)

@@ -1,6 +1,7 @@
-"""Calls a task inside its hooks, and tells the queue how it has ended.
+"""Calls a task inside its `around` hooks, and tells the queue how the run has ended.
 
-A thread makes its own calls, so a busy event loop delays none of them.
+A task that runs in a thread makes its calls to the queue from that thread. So a busy event loop in
+the worker does not delay these calls.
 """
 
 from __future__ import annotations
@@ -37,14 +38,17 @@ if TYPE_CHECKING:
     CallTask = Callable[[Run], Awaitable["Outcome"]]
 
 ORPHAN_SECONDS = 8
-"""How long the steps of branches may go on after their task, as after a failure in `gather`."""
+"""How long steps may go on after an `async def` task has ended, as after an error in `gather`."""
 
 Outcome = bytes | BaseException
 """How a task has ended: with an encoded result, or with an exception."""
 
 
 def in_thread(task: BaseTask, run: Run, wait_for: WaitFor) -> None:
-    """Run a plain function. If it returns an awaitable, `wait_for` runs that in an event loop."""
+    """Run a task that is a plain function, in the calling thread.
+
+    If the function returns an awaitable, `wait_for` must run that awaitable in an event loop.
+    """
     finish(_execute(run, functools.partial(_call_in_thread, task, wait_for)))
 
 
@@ -61,7 +65,8 @@ async def _call_in_thread(task: BaseTask, wait_for: WaitFor, run: Run) -> Outcom
             with step_threads.stoppable(), scopes.owning(None):
                 result = call()
             if inspect.isawaitable(result):
-                # A plain decorator has hidden an `async def`, which has not used its job yet.
+                # The task is an `async def` behind a plain decorator. Its body has not started yet,
+                # so its `job` can still become an `AsyncJob`.
                 job.__class__, scheduler = AsyncJob, run.lease.scheduler
                 result, error = wait_for(_await(run, result))
                 run.lease.scheduler = scheduler
@@ -88,6 +93,7 @@ async def _call_in_loop(task: BaseTask, run: Run) -> Outcome:
 
 @contextlib.contextmanager
 def _around(task: BaseTask, run: Run, job: BaseJob) -> Iterator[Callable[[], Any]]:
+    """Decode the job's arguments, enter the hooks, and yield a function that calls the task."""
     taken = run.lease.taken
     is_of_2_1 = run.ledger.strictness is Strictness.V2_1
     with dropped_values.collecting() as dropped:
@@ -113,19 +119,25 @@ def _around(task: BaseTask, run: Run, job: BaseJob) -> Iterator[Callable[[], Any
         try:
             yield lambda: task.function(job, *args, **kwargs)
         except BaseException as error:
-            if isinstance(run, TrialReplay):  # the hooks have seen the failure of this attempt
+            # The hooks have seen this attempt's exception in the real run, and must not report it a
+            # second time.
+            if isinstance(run, TrialReplay):
                 raise run.lease.interruption() from None
             raised = error
             if isinstance(error, TypeError) and not is_of_2_1:
                 check_binding(task, args, kwargs)
             raise
-    # A hook that only reports the exception must not make the job done.
+    # A hook may have swallowed the task's exception. The job must fail anyway.
     if raised is not None:
         raise raised
 
 
 async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseException | None]:
-    """Return the result or the exception of a task, once none of its branches works."""
+    """Await a task, and return its result and its exception.
+
+    Steps that still run in other asyncio tasks then get `ORPHAN_SECONDS` to end, and are cancelled
+    afterwards.
+    """
 
     async def main() -> tuple[Any, BaseException | None]:
         scheduler.main = asyncio.current_task()
@@ -145,7 +157,8 @@ async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseExceptio
                 await asyncio.wait_for(run.let_steps_end(), ORPHAN_SECONDS)
         if run.is_working:
             run.losers.cancel_all()
-    except asyncio.CancelledError:  # the loop ends, which is no failure of the job
+    # The worker or its event loop has cancelled the run. That is not a failure of the job.
+    except asyncio.CancelledError:
         run.lease.enter(Phase.LEFT)
         raise
     finally:
@@ -154,12 +167,14 @@ async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseExceptio
 
 
 async def _execute(run: Run, call_task: CallTask) -> None:
+    """Call the task, and then finish, fail or decline the job."""
     outcome = await call_task(run)
     is_complete = run.end()
     await run.let_losers_end()
     run.warn_of_cancelled()
     unsent = run.ledger.unsent
-    # The task has not gone on after these. But the next attempt begins its races anew.
+    # No step began after the unsent failures, so drop them: their steps will run again. Keep only
+    # the records of given-up tries. With these, the next attempt starts its races afresh.
     unsent[:] = [it for it in unsent if it.is_given_up and is_complete and not run.objection]
     with contextlib.suppress(JobInterrupted):
         if isinstance(outcome, MisfitError) or run.objection:
@@ -173,7 +188,7 @@ async def _execute(run: Run, call_task: CallTask) -> None:
 
 
 async def _run_trial_replay(run: Run, error: BaseException, call_task: CallTask) -> Answer:
-    """Return the later steps that don't depend on the failures which end the attempt."""
+    """Find out which later steps don't depend on the failures, by a trial replay if needed."""
     if (question := attempt_end.question(run.ledger, error)) is None:
         return Answer(set(), set())
     replay = TrialReplay(run, question)
@@ -184,11 +199,15 @@ async def _run_trial_replay(run: Run, error: BaseException, call_task: CallTask)
 
 
 async def _object(run: Run, outcome: Outcome) -> None:
-    """Leave the job to other code."""
+    """Handle a job that does not fit this worker's code.
+
+    Usually the job is left to other workers.
+    """
     strictness = run.ledger.strictness
     text = run.objection.text if run.objection else str(outcome)
     if run.objection and run.objection.is_in_step:
-        # If the job were declined, each offer would call the function of that step.
+        # Declining would offer the job again and again, and each run would call the step's function
+        # before it notices the problem. So the job fails for good.
         await _fail(run, FatalJobError(f"{text}. Change the task, and retry the job"))
     elif strictness is Strictness.V2_1:
         await _fail(run, TypeError(outcome.details if isinstance(outcome, MisfitError) else text))
@@ -215,10 +234,11 @@ async def _finish(run: Run, result: bytes) -> None:
 
 
 async def _fail(run: Run, error: BaseException, call_task: CallTask | None = None) -> None:
+    """End the attempt with an error. `call_task` is given if the task itself raised the error."""
     partial = attempt_end.partial_copy(run.ledger, error)
     if partial and not run.is_strict:
         await _run_again(run, partial)
-    # Before the rehearsal, during which the job may leave this worker.
+    # Log the error first, because the job may leave this worker during the trial replay.
     log.error("%r has failed", run.lease, exc_info=error)
     answer = await _run_trial_replay(run, error, call_task) if call_task else Answer(set(), set())
     end = attempt_end.judge(run.ledger, error, answer)
@@ -237,7 +257,12 @@ async def _fail(run: Run, error: BaseException, call_task: CallTask | None = Non
 
 
 async def _run_again(run: Run, failure: Step) -> None:
-    """Begin a run that calls the step again. This uses no attempt, and returns only if it fails."""
+    """Make a failed step run again in a new run, because its stored exception is incomplete.
+
+    This marks the failure, and suspends the job with a sleep of zero seconds, which uses no
+    attempt. The suspension raises `JobInterrupted`. So this function returns only if the job could
+    not be suspended.
+    """
     run.warn(
         f"the step {failure.name!r} runs again, since the task uses a part of its exception that "
         "can't be stored: catch it inside the step, and return what the task needs"
@@ -253,5 +278,6 @@ async def _run_again(run: Run, failure: Step) -> None:
 
 
 async def _flush(run: Run) -> None:
-    with contextlib.suppress(FatalJobError):  # the job has no room, but must still end its run
+    # Even if the job is too large to store anything more, the run must still end.
+    with contextlib.suppress(FatalJobError):
         await run.flush()

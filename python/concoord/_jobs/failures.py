@@ -1,4 +1,10 @@
-"""Stores the exception of a step, so that a later run reaches the same `except` with it."""
+"""Stores the exception of a step, so that a later run enters the same `except` block.
+
+A later run gets a *copy* of the exception, with its class, arguments, attributes and cause. A
+*part* of the exception that can't be encoded, such as an HTTP response, is replaced: by its plain
+attributes if it has any, and otherwise by its `repr`. `lacks_part` recognizes the errors that a
+task gets when it uses more of such a part than was stored.
+"""
 
 from __future__ import annotations
 
@@ -23,30 +29,35 @@ if TYPE_CHECKING:
     from concoord.object._jobterms import Step
 
 PART_BYTES_MAX = 16 << 10
+"""An argument or an attribute of an exception is stored whole only up to this size."""
 DEPTH_MAX = 4
-"""Of exceptions inside of exceptions."""
+"""How deeply exceptions and lists may be nested inside a stored exception."""
 
 MISUSES = AttributeError, TypeError, LookupError, ValueError
-"""What code raises that gets a text in place of another object."""
+"""The exceptions that code typically raises when it gets a string in place of another object."""
 
 GROUP: Any = getattr(builtins, "BaseExceptionGroup", ())
 
 
 def dump(error: BaseException) -> bytes:
-    """Encode any exception. Of a part without an encoding, its plain attributes remain."""
+    """Encode any exception. A part that can't be encoded is reduced to what can be encoded."""
     return encode(_dump_error(error, 0))
 
 
 def load(failure: Step) -> BaseException:
-    """Return an exception of the same class, or of the nearest base that this process has."""
+    """Return a copy of a stored exception.
+
+    If this process lacks its class, use the nearest base.
+    """
     return _load_error(failure, *decode(failure.result or b""))
 
 
 def lacks_part(failure: Step, copy: BaseException, error: BaseException, others: set[int]) -> bool:
-    """Return whether an error comes from using what is not stored of a failure.
+    """Return whether `error` comes from using a part of `failure` that was not stored.
 
-    `copy` is what `load` has returned. `others` are the ids of the exceptions of steps, for which
-    only proof counts.
+    `copy` is the exception that `load` returned for `failure`. An error in the handler of an
+    incomplete copy is assumed to come from the missing part. That guess is not made for the
+    exceptions of other steps, whose ids are in `others`.
     """
     for each in chain(error):
         if isinstance(each, MissingPartError):
@@ -61,7 +72,7 @@ def lacks_part(failure: Step, copy: BaseException, error: BaseException, others:
 
 
 def missing_part_advice(step: str) -> str:
-    """Return what a task should do instead."""
+    """Return the advice for a task that needs more of a step's exception than can be stored."""
     return (
         f"the exception of the step {step!r} is a partial copy from an earlier run of the job: "
         "catch it inside the step, and return what the task needs"
@@ -75,33 +86,39 @@ class MissingPartError(AttributeError, TypeError):
 
 
 def line(error: BaseException) -> str:
-    """Return the class and the message."""
+    """Return the class and the message of an exception as one line of limited length."""
     text = " ".join("".join(traceback.format_exception_only(error)).split())
     return sendable(text[:ERROR_CHARS_MAX])
 
 
 def sendable(text: str) -> str:
-    """Escape lone surrogates."""
+    """Escape lone surrogates, which can't be sent as UTF-8."""
     return text.encode(errors="backslashreplace").decode()
 
 
 def leaves(error: BaseException) -> list[BaseException]:
-    """Return the members of a group at any depth, or else the exception."""
+    """Return the members of an exception group at any depth.
+
+    Any other exception is its own leaf.
+    """
     return [leaf for it in _members(error) for leaf in leaves(it)] or [error]
 
 
 def causes(error: BaseException, *, is_strict: bool) -> set[int]:
-    """Return the ids of an exception, its members and its explicit causes.
+    """Return the ids of an exception, of its group members, and of its `raise ... from` causes.
 
-    One that was being handled is no cause, since the task had gone on after it. Unless `is_strict`,
-    it is one if its handler has replaced it with a `raise` statement.
+    An exception that was only being handled (`__context__`) is not a cause, because the task went
+    on after it. For a task that is not strict, it does count if its handler raised the new
+    exception with a `raise` statement.
     """
     found: set[int] = set()
     left: list[BaseException | None] = [error]
     while left:
         if (each := left.pop()) is not None and id(each) not in found:
             found.add(id(each))
-            if isinstance(each, FatalJobError):  # the task may have undone its earlier steps
+            # The causes of a fatal error must not run again after `retry()`, because the task may
+            # have undone its earlier steps.
+            if isinstance(each, FatalJobError):
                 continue
             left += each.__cause__, *_members(each)
             # A cancellation may pass from one asyncio task to the next as a new exception.
@@ -122,7 +139,7 @@ def _is_raised_by_handler(error: BaseException) -> bool:
 
 
 def _is_raise_statement(error: BaseException) -> bool:
-    """Return whether the code has meant to raise, or whether an operation has failed."""
+    """Return whether an exception comes from a `raise` statement, not from an operation."""
     last = _origin(error)
     code = last.tb_frame.f_code.co_code[last.tb_lasti] if last else 0
     return dis.opname[code] == "RAISE_VARARGS"
@@ -136,7 +153,7 @@ def _origin(error: BaseException) -> types.TracebackType | None:
 
 
 def chain(error: BaseException) -> list[BaseException]:
-    """Return an exception and all that have led to it."""
+    """Return an exception with all its causes, contexts and group members, at any depth."""
     found: dict[int, BaseException] = {}
     left: list[BaseException | None] = [error]
     while left:
@@ -167,7 +184,7 @@ def _dump_part(part: Any, depth: int) -> tuple[str, Any]:
         return "text", sendable(part[:PART_BYTES_MAX])
     if _is_small(part):
         return "value", part
-    # Such as the response in the error of an HTTP client, with its `status_code`.
+    # Keep the object's plain attributes, such as the `status_code` of an HTTP response.
     plain = {
         key: it
         for key, it in getattr(part, "__dict__", {}).items()
@@ -197,7 +214,9 @@ def _load_error(
     attributes = [(key, _load_part(failure, *it)) for key, it in named.items()]
     error = deserialize_exception(module, name, args, bases, attributes, "")
     if isinstance(error, RemoteError):
-        # The class may be local, or only the step imports it. Of equal names, the newest counts.
+        # The class could not be imported by name: it may be local to a function, or only the step
+        # imports it. So search the loaded classes. If two have the same name, the later one is
+        # used.
         classes = {_name_of(it): it for it in _subclasses(BaseException)}
         for cls in (classes[it] for it in lineage if it in classes):
             with contextlib.suppress(Exception):
@@ -212,13 +231,17 @@ def _load_error(
 
 
 class _Remains(types.SimpleNamespace):
-    """What is stored of an attribute that can't be encoded."""
+    """Stands in for an object that could not be encoded.
+
+    It has only the object's plain attributes.
+    """
 
     __slots__ = ("_failure",)
     _failure: Step
 
     def __getattr__(self, name: str) -> Any:
-        if name == "_failure":  # of a copy that is still being made
+        # `copy` and `pickle` look up attributes before they have set `_failure`.
+        if name == "_failure":
             raise AttributeError(name)
         self._lack(repr(name))
 

@@ -1,4 +1,8 @@
-"""Whether stored jobs fit the code of this process. Workers ask for one job, upgrades for all."""
+"""Checks whether the stored values of jobs still fit the tasks and classes of this process.
+
+A worker checks each job that it takes, and `concoord upgrade` checks all unfinished jobs. A
+*misfit* is a job or a value that does not fit, for example because a task has lost a parameter.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,10 @@ CHECKED_MAX = 20_000
 
 
 class MisfitError(Exception):
-    """A job does not fit. The message has none of its values, so it is the same for many jobs."""
+    """A job does not fit the code.
+
+    The message omits the job's values, so jobs can be grouped by it.
+    """
 
     def __init__(self, message: str, value: object = None) -> None:
         """Take the value that does not fit, if there is one."""
@@ -39,7 +46,7 @@ class Misfit(NamedTuple):
     reason: str
     jobs: int
     example: str
-    """The id of one."""
+    """The id of one of these jobs."""
 
 
 class Report(NamedTuple):
@@ -52,7 +59,8 @@ class Report(NamedTuple):
 def read_arguments(task: BaseTask | None, encoded: bytes) -> tuple[Any, dict[str, Any]]:
     """Decode the arguments of a job, or raise `MisfitError`."""
     args, kwargs = _read("an argument", encoded)
-    # A decorator may add or consume arguments, so only the call shows whether they fit.
+    # A decorator may add or consume arguments. So the arguments of a decorated task are checked
+    # only after its call has raised `TypeError`.
     if task and not task.is_decorated:
         check_binding(task, args, kwargs)
     return args, kwargs

@@ -88,7 +88,10 @@ class BaseJob:
 
     @property
     def lost(self) -> bool:
-        """Whether the job may be lost, or the caller's race is. A long step should then raise."""
+        """Whether the job may have left this worker, or the caller's race is over.
+
+        A long step should check this, and raise if it is true.
+        """
         return branches.has_lost() or self._run.lease.is_in_doubt()
 
     def _step(
@@ -370,7 +373,10 @@ def _retries(attempts: int, backoff: Duration, max_backoff: Duration) -> Retries
 
 
 def _takes_former_name(function: Any) -> bool:
-    """Release 2.1 has passed each keyword on."""
+    """Return whether a step's function has a parameter that accepts `former_name=`.
+
+    Such a function gets the keyword, because release 2.1 passed all keywords on to the function.
+    """
     try:
         signature_of(function).bind_partial(former_name=None)
     except (TypeError, ValueError):

@@ -1,6 +1,7 @@
-"""A worker's lease on a job: whether it lasts, and the calls that need it.
+"""A worker's lease on a job: whether the worker still has the job, and its calls about that job.
 
-This is the one place that knows the class `Jobs` of release 2.1, which a cluster may still store.
+A cluster may still store the class `Jobs` of release 2.1, which has fewer methods. This module
+calls it the *old class*, and is the only module that adapts calls to it.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ PASSING = (
     SessionExpiredError,
     UnreachableError,
 )
-"""The errors after which a worker repeats a call. All its calls but `take` are safe to repeat."""
+"""The temporary errors, after which a worker repeats a call. Only `take` is not safe to repeat."""
 
 RETRY_SECONDS = 0.5
 
@@ -54,24 +55,27 @@ log = logging.getLogger("concoord.jobs")
 
 
 class Phase(enum.IntEnum):
-    """How far a run has come. It never goes back."""
+    """How far a run has come towards its end. A run never returns to an earlier phase."""
 
     WORKING = enum.auto()
     STOPPING = enum.auto()
-    """No step begins. The task may still finish, fail or sleep."""
+    """The worker is stopping, so no new step begins. The task may still finish, fail or sleep."""
     INTERRUPTED = enum.auto()
-    """Nothing that the task does counts, but running steps are still stored."""
+    """The task's result or exception is ignored, but running steps are still stored."""
     LEFT = enum.auto()
     """The job is no longer with this worker."""
 
 
 class JobLease:
-    """A job that `take` has returned. Each call raises `JobInterrupted` once the job has left."""
+    """A job that `Jobs.take` gave to this worker.
+
+    Calls raise `JobInterrupted` once the job has left.
+    """
 
     def __init__(
         self, client: Any, taken: dict[str, Any], shared: SharedStores | None = None
     ) -> None:
-        """Take a `Client`, or what a unit test has in its place."""
+        """Hold the job `taken`. `client` is a `Client`, or the stand-in of `LocalJobs`."""
         self.client, self.taken = client, taken
         self.scheduler: ThreadScheduler | LoopScheduler = ThreadScheduler()
         self.has_old_class = "outcomes" not in taken
@@ -80,7 +84,10 @@ class JobLease:
         self._reached = [Phase.WORKING]
         self._shared = shared
         self._last_shared: Future[bool] | None = None
-        """Later calls wait for this one, even if the step that has made it was cancelled."""
+        """The job's latest combined call. See `shared_stores.py`.
+
+        Later calls wait for this call, even if the step that made it was cancelled.
+        """
 
     @property
     def phase(self) -> Phase:
@@ -100,7 +107,10 @@ class JobLease:
         self.enter(Phase.LEFT)
 
     def is_in_doubt(self) -> bool:
-        """Return whether the job is lost, or may be: no reply has come for the session timeout."""
+        """Return whether the job has left, or may be lost because the cluster has long been silent.
+
+        The cluster counts as silent if no reply has come for the session timeout.
+        """
         state, _, session, _ = self.client.health()
         if session != self._session:
             self.lose()
@@ -111,7 +121,7 @@ class JobLease:
         return JobInterrupted(f"{self!r} is no longer with this worker")
 
     def require_new_class(self, feature: str) -> None:
-        """Name the upgrade, if the cluster needs one."""
+        """If the cluster stores the old class, raise an error that says how to upgrade it."""
         if self.has_old_class:
             raise outdated_class(self.client, JOBS, f"{feature} can't be used")
 
@@ -142,7 +152,10 @@ class JobLease:
         return await self._await_shared(self._last_shared)
 
     async def _await_shared(self, call: Future[bool] | None) -> bool:
-        """Return whether a shared call has stored the steps. A cancellation lets it go on."""
+        """Wait for a combined call, and return whether it stored the steps.
+
+        If the caller is cancelled, the combined call goes on.
+        """
         if call is None:
             return False
         if isinstance(self.scheduler, LoopScheduler) and not call.done():
@@ -150,7 +163,11 @@ class JobLease:
         return call.result()
 
     async def poll(self, waits: list[Wait], number: int, *, may_suspend: bool) -> Step | None:
-        """Return the outcome of the first wait, if any. The old class knows only that wait."""
+        """Return the outcome of the first wait, or None if that wait is not over.
+
+        With `may_suspend`, the queue may take the job off this worker instead, which raises
+        `JobInterrupted`. The old class is told only about the first wait.
+        """
         own, is_held, outcome = waits[0], True, None
         if not self.has_old_class:
             sent = list(map(tuple, waits))
@@ -167,7 +184,10 @@ class JobLease:
         return None if outcome is None else Step(*outcome)
 
     async def follow(self, wait: str, children: list[str]) -> list[Outcome]:
-        """Return the outcomes of the first of these jobs, and let the wait last until they end."""
+        """Return the outcomes of the jobs `children`, or of as many of them as fit into one reply.
+
+        The queue also notes that the wait named `wait` lasts until these jobs have ended.
+        """
         return list(await self._demand("follow", wait, children))
 
     async def finish(self, result: bytes) -> None:
@@ -208,7 +228,10 @@ class JobLease:
             self.enter(Phase.LEFT)
 
     async def _demand(self, method: str, *args: Any) -> Any:
-        """Make a call whose reply is false if the token is no longer valid."""
+        """Make a call that needs the lease.
+
+        A false reply means that the job is lost, so interrupt.
+        """
         if reply := await self._call(method, *args):
             return reply
         self.lose()

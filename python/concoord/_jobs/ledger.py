@@ -1,8 +1,22 @@
-"""What one run of a task knows of its steps. It makes no calls.
+"""The *ledger* is what one run of a task knows about its steps. It makes no calls to the queue.
 
-A step ends with a result, a failure or a cancellation. The last two stay *unsent* until the task
-goes on: if they end the attempt instead, the step is simply run again. If they end it after they
-were stored, `attempt_end` decides whether the queue forgets them.
+Each call of `job.step`, `job.sleep` or a similar method is a `Try`. A try ends with an *outcome*: a
+result, a failure or a cancellation. After a failure, the task may use the step's name again, so one
+step can have several tries.
+
+A failure or a cancellation stays *unsent* until the task goes on to another step:
+
+    job.step("a", f)        # the result is stored at once
+    with suppress(OSError):
+        job.step("b", g)    # fails; the failure is only added to `unsent`
+    job.step("c", h)        # the failure of "b" is stored before "c" begins
+
+If the exception of `b` had ended the attempt instead, nothing would be stored for `b`, and the next
+attempt would simply run `b` again. If a failure ends the attempt after it was stored, `attempt_end`
+decides whether the queue forgets that failure.
+
+The ledger also notices when a run skips a stored step: see `Ledger.unused`. For that, the `note` of
+a stored result has a *mark*, which says whether the step was inside or beside other steps.
 """
 
 from __future__ import annotations
@@ -34,34 +48,47 @@ if TYPE_CHECKING:
     from concoord._jobs.call_stacks import CallStack
 
 RUNS_AGAIN = "runs again after "
-"""The note of a failure begins so if the task needs more of its exception than is stored."""
+"""A prefix for the note of a stored failure. Later runs call the step again instead of replaying.
+
+It is set when the task has used a part of the exception that could not be stored.
+"""
 
 OUTERMOST = "outermost"
-"""The note of a result from outside of any other step or race. Release 2.2 writes none.
+"""The mark of a result whose step was not inside another step or a race. Release 2.2 writes none.
 
-If other steps were asked for together with it, a space and its `Try.group` follow.
+If the task asked for other steps together with this step, a space and the `Try.group` follow.
 """
 
 BESIDE = "beside"
-"""In place of `OUTERMOST`, if the task may skip the step once it asks for another of its group."""
+"""The mark of an outermost result whose step ran at the same time as others of its group.
+
+A later run may skip this step, provided that the run asks for another step of the same group.
+"""
 
 INNER = "inner"
-"""The note of a result from the function of another step."""
+"""The mark of a result whose step was asked for by the function of another step."""
 
 FAILURES_BYTES_MAX = 2 << 20
-"""Without `strict_steps`, further failures are not stored, so that results still have room."""
+"""A job without `strict_steps` stores about this many bytes of failures.
+
+The rest is for results.
+"""
 
 
 class Strictness(enum.Enum):
-    """How firmly a job keeps to the way that it has taken."""
+    """How a job treats changed code, and failures to which a later step may have reacted."""
 
     STRICT_QUEUE = enum.auto()
-    """A failure is final unless a rehearsal proves that no step depends on it."""
+    """The task and its queue both have `strict_steps`. In doubt, a failure is final."""
     STRICT_TASK = enum.auto()
-    """By its own option alone, as in release 2.2. In doubt, a step runs again with a warning."""
+    """Only the task has `strict_steps`, as in release 2.2.
+
+    In doubt, a step runs again and warns.
+    """
     WARNING = enum.auto()
+    """The task is not strict. Failures are never final, and a skipped step only gives a warning."""
     V2_1 = enum.auto()
-    """Failures are neither stored nor replayed, and no job is declined."""
+    """As in release 2.1, plain failures are not stored or replayed, and no job is declined."""
 
     @property
     def is_strict(self) -> bool:
@@ -70,45 +97,52 @@ class Strictness(enum.Enum):
 
 
 class Role(enum.Enum):
-    """The origin of a try of a step."""
+    """Who has asked for a try, and through which method."""
 
     PLAIN = enum.auto()
+    """The task, through `job.step`, a sleep or a wait."""
     DURABLE = enum.auto()
-    """The task, with a form whose failures are always stored: a race, or a step with retries."""
+    """The task, through `job.race`, `job.timeout` or `job.step_with`.
+
+    These methods need their failures stored, even in jobs that don't store plain failures.
+    """
     IMPLIED = enum.auto()
-    """Such a form, for a further try, a pause or a deadline. That is no decision of the task."""
+    """One of those three methods itself, for a retry, a pause or a deadline.
+
+    The task has not decided to begin this try, so the try never counts as a reaction to a failure.
+    """
 
 
 @dataclasses.dataclass(eq=False)
 class Scope:
-    """A call that asks for steps. `strands.py` tells which."""
+    """One call of the task, a step's function, a race branch or pool work. See `scopes.py`."""
 
     within: Try | None
-    """The step in whose function it is."""
+    """The step whose function contains this scope, if any."""
     owner: object = None
-    """The thread or asyncio task that makes the call, unless that is one of a pool."""
+    """The thread or asyncio task that makes the call. None for pool work and for plain threads."""
     is_guessed: bool = False
-    """Whether this strand groups all plain threads that start while the enclosing step runs."""
+    """Whether this scope stands for all plain threads that started while the step `within` ran."""
     is_pooled: bool = False
     stack: CallStack = ()
-    """Where it was given to its pool."""
+    """For work in a thread pool: the call stack of the code that submitted the work."""
 
 
 class Asker(NamedTuple):
-    """A thread or an asyncio task, while it works for a strand."""
+    """The thread or asyncio task that asks for a step, together with the scope that it is in."""
 
     scope: Scope
     thread_or_task: object
 
     @property
     def is_owner(self) -> bool:
-        """Whether it is the function of the task, step or branch itself."""
+        """Whether the asker runs the scope's function itself, and is not a child of it."""
         return self.thread_or_task is self.scope.owner
 
 
 @dataclasses.dataclass(eq=False)
 class Try:
-    """One call of `job.step`, `job.sleep` or the like."""
+    """One call of `job.step`, `job.sleep` or a similar method."""
 
     name: str
     kind: str
@@ -117,91 +151,102 @@ class Try:
     branch: branches.Branch | None
     asker: Asker
     asked: int
+    """When the task asked for the try. This is a tick of the ledger's logical clock."""
     began: int
+    """The tick at which a new try began its work.
+
+    Until then, and for a replay, it equals `asked`.
+    """
     ended: int = 0
-    """These three count the beginnings and ends of all tries."""
+    """The tick at which the task got the try's result or exception."""
     handles: set[Try] = dataclasses.field(default_factory=set)
-    """The failures in whose `except` or `finally` block it was asked for."""
+    """The failed tries in whose `except` or `finally` block the task asked for this try."""
     stack: CallStack = ()
-    """In a strict task, where it was asked for, behind the code that has started its asker."""
+    """The call stack that asked for the try. It is empty unless the task is strict."""
     function: object = None
-    """See `sites.identity`."""
+    """The identity of the step's function, from `call_stacks.identity`."""
     nth: int = 0
     """How many tries with this name have failed before."""
     repeats: Try | None = None
-    """The last of those, if the task has done no other step since."""
+    """The previous failed try of this name, if the task or `job.step_with` retried it directly."""
     started: float = dataclasses.field(default_factory=time.monotonic)
     outcome: Step | None = None
     is_new: bool = False
-    """Whether the outcome is from this run."""
+    """Whether this run has produced the outcome, and has not replayed it."""
     has_begun: bool = False
-    """Whether it may have had an effect, in this run or an earlier one."""
+    """Whether the try may have had an effect, in this run or in an earlier run."""
     group: str | None = None
-    """The same for the tries that are asked for together. Later runs must ask for one of them."""
+    """A label for the tries that a strict asyncio task asks for together, as in one `gather`.
+
+    A later run must ask for at least one step of the group before it begins a new step.
+    """
     error: BaseException | None = None
     is_hidden: bool = False
-    """Whether it was tried again without the task seeing its error."""
+    """Whether `job.step_with` has retried this failed try, so that the task never saw its error."""
     is_late: bool = False
-    """Whether a time-out has come before its stored outcome was returned."""
+    """Whether a time-out cancelled the try during its replay, and that cancellation was ignored."""
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The names under which it may be stored."""
+        """The names under which the outcome may be stored: the current one, and any former name."""
         return (self.name,) if self.former_name is None else (self.name, self.former_name)
 
     @property
     def within(self) -> Try | None:
-        """The step whose function has asked for it."""
+        """The outer step whose function asked for this try, if any."""
         return self.asker.scope.within
 
     @property
     def may_be_outside(self) -> bool:
-        """Whether it is not known to be an inner step."""
+        """Whether the try is outside of all steps, or is only guessed to be inside a step."""
         return self.within is None or self.asker.scope.is_guessed
 
     @property
     def is_outermost(self) -> bool:
-        """Whether it is outside of any other step or race."""
+        """Whether the try is inside neither another step nor a race."""
         return self.within is None and self.branch is None
 
     @property
     def races(self) -> set[str]:
-        """The names of the races that enclose it."""
+        """The names of the races that enclose the try."""
         return {it.race.name for it in self.branch.lineage} if self.branch else set()
 
     def is_inside(self, step: Try) -> bool:
-        """Return whether it is an inner step of that one, at any depth."""
+        """Return whether this try is an inner step of `step`, at any depth."""
         return self.within is not None and (self.within is step or self.within.is_inside(step))
 
 
 class Ledger:
-    """The stored outcomes, those of this run, and the tries that are under way."""
+    """The outcomes of earlier runs and of this run, and the tries that are under way."""
 
     def __init__(self, task: str, stored: Iterable[Step], strictness: Strictness) -> None:
-        """Begin a run."""
+        """Start a run with the outcomes that earlier runs have stored."""
         self.strictness = strictness
         self._task = task
         self._started = time.monotonic()
         self._outcomes: dict[StepKey, Step] = {}
         self._latest: dict[str, Try] = {}
         self._ticks = itertools.count()
+        """A logical clock. It advances whenever a try is asked for, begins its work, or ends."""
         self._last_asked = -1
         self._failure_bytes = 0
         self._skippable: dict[str, list[str]] = {}
-        """For each group, the stored steps with the mark `BESIDE`."""
+        """For each group, the names of the stored steps that have the mark `BESIDE`."""
         self.last_beginning = self.last_end = self.last_stored = -1
         self.tries: list[Try] = []
         self.failed: list[Try] = []
         self.open: set[Try] = set()
+        """The tries that the task has asked for, and that have not ended."""
         self.unsent: list[Step] = []
+        """The outcomes of this run that are waiting to be stored."""
         self.stored: list[Step] = []
         """The outcomes of earlier runs."""
         self.given_up: set[str] = set()
-        """The steps and waits that were left behind by the end of a race."""
+        """The names of the tries that earlier runs gave up, such as those of a race's losers."""
         for step in stored:
             self._load(step)
         self.unused = {it.name: None for it in self.stored if not it.is_optional}
-        """The stored steps that the task must ask for before it begins a new one."""
+        """The stored steps that the task must still ask for before it begins a new step."""
         if any(map(self._runs_again, self.stored)):
             self.unused.clear()
         self.numbers = itertools.count(self.last_stored + 1)
@@ -249,9 +294,13 @@ class Ledger:
         )
 
     def add(self, of: Try, ending: bytes | BaseException, number: int) -> Step:
-        """Note how a new try has ended."""
+        """Record the outcome of a new try, and return it.
+
+        `ending` is an encoded result or an error.
+        """
         now = time.monotonic()
-        # Steps at the same time, or one inside another, have no order that all runs must keep.
+        # Steps that overlap in time, including an inner step and its outer step, may come in
+        # another order in a later run. So they are stored as optional, unless they have a group.
         overlaps = len(self.open) > 1 or any(it.ended > of.began for it in self.failed[-1:])
         facts = number, now - of.started, overlaps and of.group is None, of.former_name
         if isinstance(ending, bytes):
@@ -273,40 +322,48 @@ class Ledger:
 
     @property
     def is_full(self) -> bool:
-        """Whether failures have used up their share of the job's room."""
+        """Whether failures exceed `FAILURES_BYTES_MAX`, so that further ones are not stored."""
         return self.strictness is Strictness.WARNING and self._failure_bytes > FAILURES_BYTES_MAX
 
     def begin_work(self, of: Try) -> None:
-        """Note that a new try goes on. Earlier cancellations have reached their steps by now."""
+        """Note that a new try begins its work.
+
+        Earlier cancellations have reached their steps by now.
+        """
         of.began = self.last_beginning = next(self._ticks)
 
     def group_of(self, new: Try) -> str | None:
-        """Return the group of a try that was just asked for, unless another is under way."""
+        """Return the group for a new try: the group of the other open tries, or a new group.
+
+        Return None if another open try has already begun, because the two were not asked for
+        together.
+        """
         others = [it for it in list(self.open) if it is not new]
         if any(it.has_begun or it.began > it.asked for it in others):
             return None
         return next((it.group for it in others if it.group), f"{self.last_stored}.{new.asked}")
 
     def unfinished_parts(self) -> list[Step]:
-        """Return the stored results that may belong inside of a step that has not ended."""
+        """Return the stored results of inner steps whose outer step may still have to run again."""
         later = (it for it in self.stored if it.number > self._last_asked)
         return [it for it in later if _mark_of(it).label == INNER]
 
     def outcomes(self) -> list[Step]:
-        """Return those of earlier runs and of this one."""
+        """Return all outcomes, from earlier runs and from this run."""
         new = (it.outcome for it in list(self.tries) if it.outcome)
         return list({it.key: it for it in (*self.stored, *new)}.values())
 
     def skipped(self) -> list[Step]:
-        """Return the outcomes of earlier runs that the task should have asked for by its end."""
+        """Return the stored outcomes that a complete run asks for, but this run has not."""
         asked = {it.outcome.key for it in list(self.tries) if it.outcome}
         left = (it for it in self.stored if it.key not in asked)
         return [it for it in left if it.name in self.unused or _mark_of(it).is_outermost]
 
     def unreached_near(self, failure: Try) -> list[Step]:
-        """Return the effects of earlier runs that `skipped` misses, since they have no mark.
+        """Return stored outcomes that this run has not reached, and that may react to `failure`.
 
-        These are failures, and the results in the step or race that has this failure.
+        `skipped` misses some of these outcomes, because they are optional and not marked as
+        outermost: other failures, and results inside the same outer step or race as `failure`.
         """
         tries = list(self.tries)
         asked = {it.outcome.key for it in tries if it.outcome}
@@ -322,7 +379,10 @@ class Ledger:
         return time.monotonic() - self._started
 
     def saved_seconds(self) -> float:
-        """Return how far this run may be ahead of the earlier ones, since it skips their steps."""
+        """Return how long the replayed steps took originally.
+
+        This run is faster by up to that time.
+        """
         replayed = [it.outcome for it in list(self.tries) if it.outcome and not it.is_new]
         return sum(it.seconds for it in replayed if it.kind in (STEP, FAILURE))
 
@@ -331,13 +391,20 @@ class Ledger:
         del self._outcomes[step.key]
 
     def give_up(self, name: str, nth: int) -> None:
-        """Let later runs ignore a try, such as a race's loser. The queue then drops its wait."""
+        """Record that later runs must ignore a try, such as a step in a branch that lost its race.
+
+        If the try is a sleep or a wait, the queue stops waiting for it.
+        """
         number = next(self.numbers)
         step = Step(name, CANCELLATION, b"0", number, is_optional=True, failed_try=nth)
         self.unsent.append(step._replace(note=RACE_OVER))
 
     def hide(self, step: Try, repeated: Iterable[Try]) -> None:
-        """Prepare the next try of a step. Its inner steps are replayed, except for `repeated`."""
+        """Prepare `job.step_with` to retry a failed step without showing the error to the task.
+
+        The next try replays the outcomes of the step's inner steps, except that the failed steps in
+        `repeated` run again.
+        """
         step.is_hidden = True
         for each in repeated:
             self._outcomes.pop((each.name, each.nth), None)
@@ -349,7 +416,10 @@ class Ledger:
             self.failed.remove(each)
 
     def end(self, of: Try, error: BaseException | None) -> None:
-        """Note that the task now sees the end of a try. After an error, its name is free again."""
+        """Note that the task now gets the outcome of a try.
+
+        After an error, the name may be reused.
+        """
         of.ended = next(self._ticks)
         of.error = error
         if not of.is_late:
@@ -359,7 +429,7 @@ class Ledger:
             self.failed.append(of)
 
     def handled(self) -> set[Try]:
-        """Return the failures in whose `except` or `finally` block the caller is."""
+        """Return the failed tries in whose `except` or `finally` block the caller is."""
         if (error := sys.exc_info()[1]) is None:
             return set()
         chain = set(map(id, failures.chain(error)))
@@ -386,7 +456,8 @@ class Ledger:
             self._skippable.setdefault(mark.group, []).append(step.name)
         self._failure_bytes += _failure_bytes(step)
         self._outcomes[step.key] = step
-        if step.former_name is not None:  # for a worker that has the code from before
+        # A worker with older code still asks for a renamed step by its former name.
+        if step.former_name is not None:
             self._outcomes[step._replace(name=step.former_name).key] = step
 
     def _find(self, of: Try) -> Step | None:
@@ -403,9 +474,10 @@ class Ledger:
 
 
 class _Mark(NamedTuple):
-    """The parts of the note of a result."""
+    """The parsed note of a stored result."""
 
     label: str = ""
+    """`OUTERMOST`, `BESIDE` or `INNER`. It is empty if the result has no mark."""
     group: str = ""
 
     @property

@@ -114,7 +114,7 @@ class _Client:
     def __init__(self, objects: LocalObjects, name: str) -> None:
         self.name = name
         self.lock = threading.RLock()
-        """The branches of a race call from their own threads."""
+        """Serializes the calls, because the branches of a race call from their own threads."""
         self._queue = objects.get(Jobs, name)
 
     def call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:

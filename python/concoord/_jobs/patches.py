@@ -21,7 +21,7 @@ classes are `threading.Semaphore` and `asyncio.Semaphore`.
   threads. If there are any, that function also wraps `sys.unraisablehook`.
 """
 
-# ruff: noqa: SLF001 - Python has no public way to read a caller's frame cheaply, or to change its exit
+# ruff: noqa: SLF001 - the patches need private names of `sys` and `threading`
 
 from __future__ import annotations
 

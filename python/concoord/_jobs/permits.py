@@ -1,10 +1,25 @@
-"""Lets the steps that a rehearsal holds lend their places in pools and semaphores.
+"""Lets the steps that a trial replay holds lend their permits to the steps that wait for one.
 
-Otherwise the steps that only queue behind them would seem to depend on them. A limit of 1 is a
-lock, which orders its users. So its place is never lent.
+A *permit* is the right to run under a limit on concurrency: one unit of a semaphore, or one thread
+of a `ThreadPoolExecutor`. Suppose that a task runs the steps `a`, `b` and `c` under `Semaphore(2)`,
+and that `a` and `b` have failed. The trial replay (see `trial_replay.py`) *holds* `a` and `b`, so
+they never leave their `with` blocks. `c` would never begin, and would look like a reaction to the
+failures.
 
-A semaphore with more places can order its users, too: if one takes all places, or if others keep
-all but one. A *wary* lender rules that out.
+So a held step *lends* its permit:
+
+- For a semaphore, the `Lender` releases the permit early. When the `with` block ends later, it does
+  not release the permit again. The wrappers in `patches.py` report these blocks. A direct call of
+  `acquire` is never lent, because it may be a wait for a signal.
+- For a pool, a spare thread runs the queued functions once all running functions are held.
+
+A limit of 1 is a lock, and the next holder of a lock may rely on what the previous holder did. So
+such a permit is never lent. A semaphore does not reveal its limit, so its permits are lent only
+after it was seen with two holders.
+
+A larger semaphore can act as a lock, too: one user may take all permits, or other users may keep
+all permits but one. In a strict queue, the lender rules out both cases. It lends nothing of a
+semaphore that may be in such *exclusive use*, and both holders must be held steps.
 """
 
 # ruff: noqa: SLF001 - a pool has no public way to tell its size or its initializer
@@ -33,24 +48,34 @@ if TYPE_CHECKING:
 
 
 class _Permit:
-    """What a `with` block, or a function in a pool, keeps from others."""
+    """One permit, which a `with` block has in a semaphore, or a running function has in a pool."""
 
     def __init__(self, of: object, release: Callable[[], object], block: int | None = None) -> None:
         self.of = of
+        """The semaphore, or the `_Backlog` of the pool."""
         self.block = block
+        """The id of the frame with the `with` statement, if that is known."""
         self.thread_or_task = id(scopes.current_thread_or_task())
-        """`block` and `runner` are ids, since a reference could keep a generator alive."""
+        """The id of the holder.
+
+        A reference to the holder or the frame could keep a generator alive.
+        """
         self.is_held = False
-        """Whether a held step keeps it from being given back."""
+        """Whether the holder waits for a held step, and so can't release the permit."""
         self._release = release
         self._claims = [None]
+        """Has one element until the permit is released.
+
+        `list.pop` is atomic, so no lock is needed.
+        """
 
     @property
     def is_taken(self) -> bool:
+        """Whether the permit has been neither lent nor released."""
         return bool(self._claims)
 
     def claim(self) -> bool:
-        """Return whether the caller must release it. Only one does, of all threads."""
+        """Return True if the caller must release the permit. Only the first caller gets True."""
         try:
             self._claims.pop()
         except IndexError:
@@ -63,44 +88,65 @@ class _Permit:
 
 
 _taken: contextvars.ContextVar[tuple[_Permit, ...]] = contextvars.ContextVar("permits", default=())
+"""The permits of the calling code, and of the code that started its asyncio task or pool work."""
 _lender: contextvars.ContextVar[Lender | None] = contextvars.ContextVar("lender", default=None)
+"""The lender of the trial replay to which the calling code belongs."""
 _open: dict[_Permit, bool] = {}
-"""The places in semaphores whose blocks have not ended. They may outlast their rehearsal."""
+"""The semaphore permits whose `with` blocks have not ended.
+
+A block may outlast its trial replay.
+"""
 _watching: set[Lender] = set()
+"""The lenders of the trial replays that are not over yet."""
 
 
 class Lender:
-    """The places of one rehearsal."""
+    """Tracks the permits that the task takes in one trial replay, and lends those of held steps."""
 
     def __init__(self, *, is_strict_queue: bool) -> None:
-        """Begin with none."""
+        """Start with no permits. A strict queue lends nothing of a semaphore in exclusive use."""
         self._is_strict_queue = is_strict_queue
         self.queued: set[_Permit] = set()
+        """The semaphore permits for which a `with` statement is still waiting."""
         self.entered: set[_Permit] = set()
-        """These two are the places in semaphores."""
+        """The semaphore permits whose `with` blocks are running."""
         self.older_threads = set(threading.enumerate())
+        """The threads that existed before the trial replay, and so were not started by it."""
         self._shared: dict[int, object] = {}
-        """The semaphores that were seen with two holders. They don't tell their limit."""
+        """The semaphores that were seen with two holders, by id. Their limit must be above 1."""
         self._backlogs: dict[object, _Backlog] = {}
         self.holds_steps = False
         self.has_broken_pool = False
         self._lent: dict[int, object] = {}
+        """The semaphores of which a permit was lent, by id."""
         self._exclusive: dict[int, object] = {}
-        """The semaphores of which one user may want all places."""
+        """The semaphores of which one user may want all permits, by id.
+
+        Only a strict queue has any.
+        """
 
     @property
     def is_misleading(self) -> bool:
-        """Whether the task gets an error or a place that it might treat like a held failure."""
+        """Whether the trial replay must end, because the task may act as if it saw a failure.
+
+        That is so if a pool has broken, which gives the task an error. It is also so if permits
+        were lent of a semaphore that turns out to be in exclusive use: the task may conclude that
+        the held steps have ended.
+        """
         return self.has_broken_pool or any(it in self._lent for it in self._exclusive.copy())
 
     def note_exclusive_use(self, semaphore: object) -> None:
-        """Note a bare `acquire`, or a `with` block inside of another one."""
+        """Note that one user may be collecting all permits of a semaphore.
+
+        The signs are a direct call of `acquire`, and a `with` block inside another block of the
+        same semaphore.
+        """
         if self._is_strict_queue:
             self._exclusive[id(semaphore)] = semaphore
 
     @contextlib.contextmanager
     def watching(self) -> Iterator[None]:
-        """Note the places that a block takes, also in its threads and asyncio tasks."""
+        """During a block, patch semaphores, and track the permits that the task takes."""
         outer = _lender.set(self)
         try:
             _patches.begin_replay(self)
@@ -112,18 +158,21 @@ class Lender:
             _lender.reset(outer)
 
     def end(self) -> None:
-        """Note that the held steps are released."""
+        """Stop tracking new permits, because the trial replay is over."""
         _watching.discard(self)
 
     def submit(self, pool: Any, submit: Submit, work: Work) -> Future[Any]:
-        """Return a future that the pool or a spare thread completes."""
+        """Submit work to a pool. Return a future that the pool or a spare thread completes."""
         backlog = self._backlogs.setdefault(pool, _Backlog(pool, self))
         future = _PatientFuture(self)
         backlog.submit(future, submit, work)
         return future
 
     def hold(self) -> None:
-        """Offer the places of the caller, and of those that have started it."""
+        """Note that the calling step is held, and lend its permits where that is allowed.
+
+        These include the permits of the code that started the step's asyncio task or pool work.
+        """
         self.holds_steps = True
         for each in _taken.get():
             each.is_held = True
@@ -132,14 +181,14 @@ class Lender:
         self._lend_semaphores()
 
     def unblock(self) -> None:
-        """Let the work go on that waits only for the places of held steps."""
+        """Lend what can be lent by now, and start a spare thread for each pool that is stuck."""
         self._lend_semaphores()
         for each in list(self._backlogs.values()):
             each.unblock()
 
     @property
     def waits_for_others(self) -> bool:
-        """Whether work waits for a pool or a semaphore in which no held step has a place."""
+        """Whether work waits for a pool or a semaphore in which no held step has a permit."""
         own = {id(it.of) for it in self.entered.copy() if it.is_held and it.is_taken}
         is_queued = any(id(it.of) not in own for it in self.queued.copy())
         return is_queued or any(it.waits_for_others for it in list(self._backlogs.values()))
@@ -158,7 +207,11 @@ class Lender:
 
 
 class _PatientFuture(Future[Any]):
-    """Has no time-out while steps are held, since the task might treat that like their failure."""
+    """A future whose time-outs are postponed until the trial replay is over.
+
+    Otherwise a wait for a held step would time out, and the task might react to that time-out as it
+    did to the step's failure.
+    """
 
     def __init__(self, lender: Lender) -> None:
         super().__init__()
@@ -171,11 +224,15 @@ class _PatientFuture(Future[Any]):
         return super().exception(self._outlast_trial_replay(timeout))
 
     def _outlast_trial_replay(self, timeout: float | None) -> float | None:
-        """Return what is left of the time-out."""
+        """Wait until the future is done or the trial replay is over.
+
+        Return the rest of the time-out.
+        """
         if timeout is None:
             return None
         started = time.monotonic()
-        # Only a held step ends a rehearsal that stalls, and the first may still be on its way.
+        # Only a held step can end a trial replay that makes no progress. So while no step is held,
+        # this wait needs its own limit. The limit leaves time for a step that is about to be held.
         until = started + max(run.REPLAY_LAG_SECONDS, timeout)
         while not self.done() and self._lender in _watching:
             if not self._lender.holds_steps and time.monotonic() > until:
@@ -185,15 +242,20 @@ class _PatientFuture(Future[Any]):
 
 
 class _Backlog:
-    """What a rehearsal has given to one pool. If all that has begun is held, it needs a thread."""
+    """The work that a trial replay has submitted to one pool.
+
+    If all of its running functions are held, a spare thread runs the functions that are still
+    queued.
+    """
 
     def __init__(self, pool: Any, lender: Lender) -> None:
         self._pool = pool
         self._lender = lender
         self._waiting: dict[Future[Any], Work] = {}
         self._busy: set[object] = set()
+        """The futures of running functions that are not held, and any starting spare thread."""
         self._running: set[Future[Any]] = set()
-        """The busy functions, and those that are held."""
+        """The futures of all running functions, whether they are held or not."""
 
     @property
     def waits_for_others(self) -> bool:
@@ -220,6 +282,7 @@ class _Backlog:
         inner.add_done_callback(functools.partial(self._forward, future))
 
     def _forward(self, future: Future[Any], inner: Future[Any]) -> None:
+        """If the pool has cancelled the work or has broken, pass that on to the task's future."""
         if inner.cancelled():
             future.cancel()
         elif error := inner.exception():
@@ -234,7 +297,8 @@ class _Backlog:
             spare.start()
 
     def _run_all(self) -> None:
-        # If this raises, the thread stays busy, so no further one is started.
+        # Run the pool's initializer, as the pool's own threads do. If the initializer raises, this
+        # thread stays in `_busy`, so `unblock` starts no further spare thread.
         if create_context := getattr(self._pool, "_create_worker_context", None):  # Python 3.14
             create_context().initialize()
         elif self._pool._initializer:
@@ -289,21 +353,24 @@ def _before_async_acquire(semaphore: asyncio.Semaphore) -> None:
 
 
 def _lenders_of_thread() -> list[Lender]:
+    """Return the lenders of the trial replays for which the calling thread may be working."""
     watching = _watching.copy()
     if _lender.get() or run.current.get():
         return [it for it in watching if it is _lender.get()]
-    # A plain thread inherits no context, so a new one may belong to any rehearsal.
+    # A `threading.Thread` does not inherit context variables. So the calling thread may belong to
+    # any trial replay that began before the thread did.
     return [it for it in watching if threading.current_thread() not in it.older_threads]
 
 
 @contextlib.contextmanager
 def _entering(permit: _Permit, lenders: list[Lender]) -> Iterator[None]:
+    """Track a `with` statement while it waits for its permit, and record the permit afterwards."""
     for each in lenders:
         each.queued.add(permit)
         if any(it.of is permit.of and it in each.entered for it in _taken.get()):
             each.note_exclusive_use(permit.of)
     try:
-        # Before the wait for the permit, because the trial replay may end during that wait.
+        # Register the block before it waits, because the trial replay may end during the wait.
         _patches.begin_block(permit)
         yield
     except BaseException:
@@ -319,17 +386,23 @@ def _entering(permit: _Permit, lenders: list[Lender]) -> Iterator[None]:
 
 
 def _block_of(caller: FrameType) -> int | None:
-    """Identify a `with` block by its frame. An `ExitStack` or a wrapper leaves in another frame."""
-    # From Python 3.15 on, an `ExitStack` looks the method up by a text.
+    """Return the id of the frame whose `with` statement enters a semaphore.
+
+    Return None if the frame calls `__enter__` by name, as an `ExitStack` or a wrapper class does.
+    Such code calls `__exit__` from another frame.
+    """
+    # From Python 3.15 on, `ExitStack` has the method's name in a string constant.
     names = *caller.f_code.co_names, *caller.f_code.co_consts
     return id(caller) if {"__enter__", "__aenter__"}.isdisjoint(names) else None
 
 
 def _must_release(semaphore: object, caller: FrameType) -> bool:
-    """Forget the place that the caller's caller leaves. Return False if that was lent.
+    """Forget the permit of a `with` block that ends. Return False if that permit was already lent.
 
-    A generator may leave in another thread or asyncio task than it has entered in. If this takes
-    the place of another holder, that one releases instead, so the count still ends right.
+    The permit is found by the block's frame, or else by the thread or asyncio task. That can pick
+    the permit of another holder, for example when a generator ends in another asyncio task than it
+    began in. The two holders then swap their duty to release, so the semaphore's count is still
+    right once both have ended.
     """
     permits = [it for it in reversed(_open.copy()) if it.of is semaphore]
     if not permits:

@@ -1,11 +1,15 @@
-"""`job.race` and `job.timeout`: steps whose function is a part of the task.
+"""`job.race` and `job.timeout`: steps that run several functions of the task at once.
 
-The branches may have steps and waits. The first branch to end gives the outcome, which is stored
-like that of a step, so later runs enter no branch. Until then the task has seen nothing of the
-race, and another run may have another winner.
+    job.race("answer", yes=lambda: job.wait_for("yes"), late=lambda: job.sleep("nap", 60))
 
-A time-out is a race against a sleep. That sleep is given up when the race ends, so an attempt that
-repeats the race has the whole time again.
+Each function is a *branch*, and runs in its own thread or asyncio task. A branch may have steps and
+waits, whose names get a prefix, such as `answer/late/nap`. The first branch to return or raise is
+the winner, and the others are *losers*. The winner's outcome is stored as the outcome of the step
+`answer`, so later runs enter no branch. Until that outcome is stored, the task has seen nothing of
+the race, and another run may have another winner.
+
+A time-out is a race between the function and a sleep. When the race ends, that sleep is given up,
+so an attempt that repeats the race has the whole time again.
 """
 
 from __future__ import annotations
@@ -35,37 +39,39 @@ if TYPE_CHECKING:
 BRANCHES_MAX = 100
 
 BODY, DEADLINE = "", "deadline"
-"""The keys of the branches of a time-out."""
+"""The keys of the two branches of a time-out: the user's function, and the sleep."""
 
 
 async def race(run: Run, name: str, entries: dict[str, Any]) -> Ending:
-    """Return the key and the result of the first of these functions to end."""
+    """Run the functions at once. Return the key and the result of the first function that ends."""
     return await _Contest(run, entries, None).perform(name)
 
 
 async def timeout(run: Run, name: str, seconds: float, entry: Any) -> Ending:
-    """Return the result of a function, or `TimeoutError`."""
+    """Return the result of a function, or a `TimeoutError` if the function takes too long."""
     return await _Contest(run, {BODY: entry}, seconds).perform(name)
 
 
 class _Contest:
-    """One call of either form."""
+    """One call of `job.race` or `job.timeout`."""
 
     def __init__(self, run: Run, entries: dict[str, Any], seconds: float | None) -> None:
         self._run = run
         self._entries = entries
         self._seconds = seconds
         self._deadline: str | None = None
-        """The name of the sleep."""
+        """The name of the sleep that serves as the deadline of a time-out."""
         self._left: list[Try] = []
-        """The tries that were open when the race ended."""
+        """The tries of the branches that had not ended when the race ended."""
         self._threads = {key: run.threads.new_part() for key in (*entries, DEADLINE)}
 
     async def perform(self, name: str) -> Ending:
         try:
             self._check()
             step = await self._run.begin(name, STEP, None, Role.DURABLE)
-            if step.nth:  # its inner steps would have their names twice
+            # Unlike a plain step, a race can't reuse its name after a failure: the steps in its
+            # branches would reuse their names, too.
+            if step.nth:
                 error = self._run.ledger.duplicate(step.name)
                 self._run.ledger.end(step, error)
                 raise error
@@ -103,12 +109,13 @@ class _Contest:
             del run.races[step]
 
     def _enter(self, step: Try, own: Race) -> dict[str, Any]:
-        """Create the branches, and return what they run, in the same order."""
+        """Add the branches to the race `own`. Return their functions by key, in the same order."""
         entries = dict(self._entries)
         for key in entries:
             prefix = f"{step.name}/{key}/" if key else f"{step.name}/"
             own.branches.append(Branch(own, prefix, step.branch))
-        # Nothing may sleep inside a step, so there only the clock of this worker counts.
+        # A job must not sleep inside a step's function. So a time-out in there gets no stored
+        # sleep, and only this worker's clock measures its time.
         if self._seconds is not None and not self._run.is_in_step:
             names = (f"(deadline {it})" for it in itertools.count(1))
             spent = self._run.ledger.given_up
@@ -172,13 +179,14 @@ class _Contest:
             self._close(own)
 
     def _close(self, own: Race) -> None:
-        """End the race. If no branch has ended, its time is over."""
+        """End the race, and record its losers. If no branch has ended, the deadline wins."""
         own.end(Win(DEADLINE, Ending()))
         self._left = self._run.leave_behind(own)
         winner = own.wins[0].key
         self._run.losers.threads += [it for key, it in self._threads.items() if key != winner]
 
     def _ending(self, step: Try, own: Race) -> bytes | BaseException:
+        """Return the outcome of the race: the winner's encoded result, or an exception."""
         key, (value, error) = own.wins[0]
         if isinstance(error, JobInterrupted | asyncio.CancelledError):
             raise error

@@ -1,7 +1,10 @@
-"""A step with retries of its own. Each failure is stored, and each pause is a sleep of the job.
+"""`job.step_with`: a step that is retried without using up an attempt of the job.
 
-For its inner steps, each try is like an attempt: results are replayed, and what has failed it runs
-again.
+Each failed try is stored, and each pause between two tries is a `job.sleep`. So the job can leave
+its worker during a pause, and a later run continues with the next try.
+
+If the step's function has inner steps, each try treats them as a new attempt would: their results
+are replayed, and the inner steps whose failures ended the previous try run again.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ class Retries:
     max_backoff: float
 
     def __post_init__(self) -> None:
-        """Check them."""
+        """Raise an error if an option is out of range."""
         check_number("attempts", self.attempts, 1, STEPS_MAX)
         check_number("backoff", self.backoff)
         check_number("max_backoff", self.max_backoff)
@@ -40,7 +43,10 @@ class Retries:
     async def step(
         self, run: Run, name: str, former_name: str | None, function: Callable[[], Any]
     ) -> Ending:
-        """Return the first result, or the last exception."""
+        """Try the step until it succeeds or has no tries left.
+
+        Return its result or last exception.
+        """
         role = Role.DURABLE
         used = 0
         while True:
@@ -63,6 +69,7 @@ class Retries:
                 return paused
 
     async def _pause(self, run: Run, failure: Step, used: int) -> Ending | None:
+        """Wait before the next try. Inside another step's function, the job stays on its worker."""
         longest = min(self.backoff * 2 ** min(used - 1, 64), self.max_backoff)
         seconds = longest * random.uniform(0.5, 1)  # noqa: S311 - no secret
         if not seconds:
@@ -70,6 +77,7 @@ class Retries:
         if run.is_in_step:
             await run.lease.scheduler.sleep(seconds)
             return None
-        # A sleep is never forgotten, so the tries of a later attempt need other names.
+        # A finished sleep stays stored even when the queue forgets the failures. The failure's
+        # number makes the name unique, so the tries of a later attempt pause again.
         name = f"{failure.name.rpartition('/')[2][:40]} (pause {failure.number})"
         return await run.wait(Wait(name, SLEEP, seconds), Role.IMPLIED)

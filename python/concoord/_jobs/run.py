@@ -1,11 +1,30 @@
-"""One run of a task: from its first line until it returns, raises, or has to wait.
+"""One run of a task: from the task's first line until it returns, raises, or has to wait.
 
-**Before a step or a wait begins, each outcome that the task has seen is stored.** So a later run
-takes the same way, unless the queue forgets a failure (see `attempt_end`), or the task branches on
-something that is not stored. A run that has left the stored way is noticed at its first new step.
+Each run of a job calls the task from the beginning, and replays the steps that have stored
+outcomes. Take this task:
 
-Threads and asyncio share these coroutines. They return the exception of a step instead of raising
-it, since a coroutine would turn a `StopIteration` into another error.
+    try:
+        job.step("ship", ship)
+    except ConnectionError:
+        job.step("refund", refund)
+
+If `ship` fails and `refund` begins, each later run must see `ship` fail, too. Otherwise the job
+could refund and then ship. So this module keeps one rule: **before a step or a wait begins, each
+outcome that the task has seen is stored.** A later run then takes the same branch of the task's
+code, unless the queue forgets a failure (see `attempt_end`), or the task branches on a value that
+is not stored. A run that has skipped a stored step is noticed when it reaches its first new step.
+
+A step goes through these methods of `Run`:
+
+1. `begin` reserves the step's name, and looks for a stored outcome.
+2. `perform` replays that outcome. If there is none, the next three methods produce one.
+3. `admit` stores the outcomes that the task has seen, and checks that the job may go on.
+4. `_call` calls the step's function.
+5. `conclude` records the outcome. A result is stored at once, and a failure only if the task goes
+   on to another step.
+
+Tasks in threads and asyncio tasks share these coroutines. The coroutines return the exception of a
+step instead of raising it, because a coroutine would turn a `StopIteration` into a `RuntimeError`.
 """
 
 from __future__ import annotations
@@ -53,37 +72,44 @@ if TYPE_CHECKING:
     from concoord._jobs.patches import Submit, Work
 
 CHECK_SECONDS = 0.02
-"""How often a branch looks whether the other ones have come to rest."""
+"""The pause between two checks in loops that wait for another thread or asyncio task of a run."""
 
 POLL_SECONDS = 1
-"""How often a wait asks the queue while other steps keep its job on the worker."""
+"""How often a sleep or a wait asks the queue for its outcome while the job stays on its worker."""
 
 BLOCKING_SECONDS = 1
+"""An asyncio job gets a warning if a step's function blocks the event loop for longer than this."""
 
 REPLAY_LAG_SECONDS = 2
-"""How far another thread or asyncio task may be behind in its replay."""
+"""How long a run waits for another thread or asyncio task that is behind in its replay."""
 
 LEAD_SECONDS_MAX = 10
-"""How long a new step waits at most for the task to come back to the stored way."""
+"""The longest time that a new step waits for the task to ask for skipped stored steps."""
 
 current: contextvars.ContextVar[Run | None] = contextvars.ContextVar("run", default=None)
+"""The run to which the calling code belongs, if any."""
 _running: contextvars.ContextVar[Try | None] = contextvars.ContextVar("step", default=None)
+"""The step whose function the calling code is in. New plain threads don't inherit this variable."""
 
 
 class Objection(NamedTuple):
-    """Why the job needs a worker with other code."""
+    """The reason why this worker's code can't run the job. The worker then declines the job."""
 
     text: str
     is_in_step: bool = False
-    """Whether it concerns the code in the function of a step, which each offer would call."""
+    """Whether the problem showed inside a step's function. The job then fails for good.
+
+    Declining the job would not help: each worker that tried the job would call that function again.
+    """
 
 
 def _is_in_function(step: Try) -> bool:
+    """Return whether a step is known to be asked for by the function of another step."""
     return step.within is not None and step.within.kind == STEP and not step.may_be_outside
 
 
 class Run:
-    """Performs the steps and waits of a task."""
+    """Performs the steps and waits that a task asks for in one run."""
 
     def __init__(
         self,
@@ -91,7 +117,7 @@ class Run:
         strictness: Strictness = Strictness.WARNING,
         time_limit: float | None = None,
     ) -> None:
-        """Begin with the stored outcomes."""
+        """Prepare a run with the outcomes that earlier runs of the job have stored."""
         self.lease = lease
         self.ledger = Ledger(lease.taken["task"], lease.stored(), strictness)
         self.threads = step_threads.StepThreads(self._hand_over)
@@ -100,18 +126,22 @@ class Run:
         self.time_limit = time_limit
         self.objection: Objection | None = None
         self.races: dict[Try, Race] = {}
+        """The races that are under way, by the step that stands for each race."""
         self._stacks: dict[call_stacks.CallStack, call_stacks.CallStack] = {}
-        """The steps of a loop share one."""
+        """Interns call stacks, so that all steps of a loop share one tuple."""
         self._has_read_ahead = False
         self._has_used_pool = False
         self.blocked_by: list[str] = []
-        """The jobs of this queue for which the task waits without giving up its worker."""
+        """The ids of the jobs for which the task is blocking in `handle.result()`."""
         self._working: set[Try] = set()
+        """The steps that were admitted and have not ended."""
         self._waiting: dict[Try, Wait] = {}
         self._warnings: list[str] = []
         self._warnings_sent = 0
         self._refused: dict[int, FatalJobError] = {}
+        """The errors for results that did not fit into the job, by the number of each outcome."""
         self._ended_in: Phase | None = None
+        """The phase of the lease at the moment when the task returned or raised."""
 
     @property
     def is_strict(self) -> bool:
@@ -120,7 +150,7 @@ class Run:
 
     @property
     def is_in_step(self) -> bool:
-        """Whether the caller is the function of a step, or a thread for which that may wait."""
+        """Whether the caller is in a running step's function, or in a thread of that step."""
         return self._running_step() is not None
 
     def _running_step(self) -> Try | None:
@@ -130,7 +160,7 @@ class Run:
         return enclosing if enclosing in self._working else None
 
     def step_key(self) -> str:
-        """Return the idempotency key of the running step. A new name does not change it."""
+        """Return the idempotency key of the running step. A renamed step keeps its key."""
         step = _running.get()
         branch = branches.current.get()
         if step and step.branch is branch:
@@ -144,7 +174,7 @@ class Run:
         return hashlib.sha256(text.encode()).hexdigest()[:32]
 
     async def step(self, name: str, former_name: str | None, function: Callable[[], Any]) -> Ending:
-        """Call a function, unless the step has an outcome."""
+        """Perform `job.step`: return the step's stored outcome, or else call the function."""
         step = await self.begin(name, STEP, former_name)
         step.function = call_stacks.identity(function)
         return await self.perform(step, lambda it: self.work(it, function))
@@ -182,14 +212,17 @@ class Run:
         return await self.perform(step, collect)
 
     def warn(self, text: str) -> None:
-        """Log a warning, and show it at the job."""
+        """Log a warning, and store it with the job at the next `flush`. Repetitions are dropped."""
         if text not in self._warnings and len(self._warnings) < WARNINGS_MAX:
             log.warning("%r: %s", self.lease, text)
             self._warnings.append(failures.sendable(text))
 
     @contextlib.contextmanager
     def blocked(self, child: str) -> Iterator[None]:
-        """Let the worker take a further job during a block. It may be the one that is awaited."""
+        """Let the worker take one more job while the task waits for `child` in `handle.result()`.
+
+        Otherwise waiting jobs could occupy the whole worker, and the child would never run.
+        """
         self.warn("handle.result() keeps the job on its worker: use job.result_of")
         self.blocked_by.append(child)
         try:
@@ -198,34 +231,44 @@ class Run:
             self.blocked_by.remove(child)
 
     def end(self) -> bool:
-        """Note that the task has returned or raised. Return whether that counts."""
+        """Note that the task has returned or raised. Return whether to report that to the queue.
+
+        The result is False if the run was interrupted before the task ended, or if the job has left
+        this worker.
+        """
         self._ended_in = self._ended_in or self.lease.phase
         self.lease.enter(Phase.INTERRUPTED)
         return self._ended_in < Phase.INTERRUPTED and self.lease.phase is not Phase.LEFT
 
     async def let_steps_end(self) -> None:
-        """Wait until the running steps are stored."""
+        """Wait until the running steps have ended, or the job has left this worker."""
         while self.is_working:
             await self.lease.scheduler.sleep(CHECK_SECONDS)
 
     async def let_losers_end(self) -> None:
-        """Wait for the steps that races have left behind. The time limit ends that, too."""
+        """Wait until the losers of races have no running step, or the job has left this worker.
+
+        The job leaves the worker at its time limit, so that limit also ends this wait.
+        """
         while self.losers.are_working and self.lease.phase is not Phase.LEFT:
             self._leave_lost_race()
             await self.lease.scheduler.sleep(CHECK_SECONDS)
 
     def warn_of_cancelled(self) -> None:
-        """Show what has become of the threads of cancelled steps."""
+        """Warn of each cancelled step whose thread still runs, or has succeeded anyway."""
         for text in self.losers.take_warnings():
             self.warn(text)
 
     @property
     def is_working(self) -> bool:
-        """Whether a step is running that can still be stored."""
+        """Whether a step is running, and the job is still with this worker."""
         return bool(self._working) and self.lease.phase is not Phase.LEFT
 
     async def flush(self) -> None:
-        """Store what is unsent. Steps that end together share a call."""
+        """Send the unsent outcomes and warnings to the queue.
+
+        Steps that end together share a call.
+        """
         async with self.lease.scheduler.lock:
             steps, warnings = self.ledger.unsent[:], self._warnings[self._warnings_sent :]
             if steps or warnings:
@@ -233,7 +276,10 @@ class Run:
                 self._warnings_sent += len(warnings)
 
     async def _store(self, steps: list[Step], warnings: list[str]) -> None:
-        """If the job has no room for a result, only that step fails. The others may still fit."""
+        """Store outcomes.
+
+        If one result is too large for the job, only the step of that result fails.
+        """
         try:
             await self.lease.store(steps, warnings)
         except FatalJobError as error:
@@ -251,10 +297,11 @@ class Run:
     async def begin(
         self, name: str, kind: str, former_name: str | None, role: Role = Role.PLAIN
     ) -> Try:
-        """Ask for a step. `perform` must follow at once."""
+        """Note that the task asks for a step. The caller must call `perform` next."""
         await self.check()
         step = self.ledger.begin(name, kind, former_name, role, self.scopes.asker())
-        # Each run asks for the steps of one `gather` together. Threads have no such order.
+        # Only asyncio has groups: each run asks for all steps of one `gather` before any of these
+        # steps begins. Threads give no such guarantee.
         if self.is_strict and self.is_in_loop:
             step.group = self.ledger.group_of(step)
         step.handles = self.ledger.handled()
@@ -263,12 +310,16 @@ class Run:
         return step
 
     def _stack_of(self, asker: Asker) -> call_stacks.CallStack:
+        """Return the asker's call stack, after the stack of the code that started the asker.
+
+        Only the decisions about strict tasks need call stacks, so other tasks get an empty stack.
+        """
         if not self.is_strict:
             return ()
         return self.scopes.starter_of(asker) + call_stacks.current()
 
     def _hand_over(self, _pool: object, submit: Submit, work: Work) -> Future[Any]:
-        """Submit work for a pool. It stays a part of its step and its branch."""
+        """Submit work to a thread pool. The work stays inside the caller's step and race branch."""
 
         def follow() -> Any:
             with scopes.following(scope):
@@ -301,7 +352,8 @@ class Run:
             if not stored and isinstance(error, asyncio.CancelledError):
                 self._note_cancellation(step, error)
         self.losers.forget(step)
-        # A wait that has timed out keeps its name, as a step with a result does.
+        # A wait that has timed out counts as ended, like a step with a result. So the task can't
+        # use its name again, although the wait raises `TimeoutError`.
         has_ended = step.outcome is not None and step.outcome.failed_try is None
         self.ledger.end(step, None if has_ended else error)
         if isinstance(error, JobInterrupted) and self.lease.phase >= Phase.INTERRUPTED:
@@ -311,17 +363,21 @@ class Run:
     def _note_cancellation(self, step: Try, error: asyncio.CancelledError) -> None:
         if branches.has_lost() or self.lease.phase is Phase.LEFT:
             return
-        # Also if the task has ended before its cancellation has reached the step.
+        # Track the step's threads even if the run is already interrupted: the task may have
+        # cancelled the step and returned before the cancellation reached the step.
         self.losers.cancel(step)
         if self.lease.phase < Phase.INTERRUPTED:
-            # This takes precedence over a result that the task has not seen.
+            # If the step has just got a result that the task has not seen, later runs replay this
+            # cancellation instead of that result.
             self.ledger.add(step, error, next(self.ledger.numbers))
 
     async def _replay(self, step: Try, stored: Step) -> BaseException | None:
         scheduler = self.lease.scheduler
         if stored.kind == CANCELLATION:
-            # Only what has cancelled the step can raise what the task has seen. That has taken no
-            # longer than the run until then, unless the code has changed.
+            # An earlier run cancelled this step, for example by `asyncio.timeout`. The task sees
+            # the same exception again only if the same code cancels the step again, so wait for
+            # that. The stored result is how long the earlier run had taken until the cancellation.
+            # If no cancellation comes within that time, the code has probably changed.
             await scheduler.sleep(float(stored.result or 0) + POLL_SECONDS)
             return asyncio.TimeoutError(f"the step {stored.name!r} was cancelled in an earlier run")
         last_end = self.ledger.last_end
@@ -329,8 +385,10 @@ class Run:
             try:
                 await scheduler.turn(ticket)
             except asyncio.CancelledError:
-                # Ignore a time-out, since this outcome is stored. Accept a cancellation that
-                # follows another outcome: this branch has lost a race.
+                # Accept the cancellation if the run is interrupted, or if another step has ended in
+                # the meantime: the task may be cancelling this step because the other step came
+                # first. Any other cancellation is a time-out. Ignore it, because this outcome is
+                # already stored.
                 if self.lease.phase >= Phase.INTERRUPTED or self.ledger.last_end != last_end:
                     raise
                 self._leave_lost_race()
@@ -338,7 +396,11 @@ class Run:
         return None
 
     def _read(self, outcome: Step, *, is_in_step: bool) -> Ending:
-        """Return a copy of a result, so that the first run gets what later ones get."""
+        """Decode an outcome into the value or the exception that the task gets.
+
+        A new result is decoded from its bytes, too, so the first run gets the same value as later
+        runs.
+        """
         if outcome.result is None:
             # `StoredJob.retry` recognizes this text.
             missed = TimeoutError(f"the signal {outcome.name!r} has not come in time")
@@ -350,7 +412,7 @@ class Run:
             with dropped_values.collecting() as dropped:
                 value, misfit = read_stored(outcome.result)
         except Exception as error:
-            # The task would take it for a failure of the step.
+            # Don't raise the error in the task, which would mistake it for a failure of the step.
             self._decline(Objection(f"{what} can't be read: {failures.line(error)}", is_in_step))
         texts = [f"{what}: {it}" for it in dropped]
         if misfit is not None:
@@ -363,7 +425,8 @@ class Run:
 
     async def work(self, step: Try, function: Callable[[], Any]) -> BaseException | None:
         """Produce the outcome of a step by calling its function."""
-        # Before the admission, since its race may end right after that.
+        # Register the step before `admit`. The step's race may end right after `admit`, and the job
+        # must then wait for this step.
         self.losers.steps.add(step)
         try:
             await self.admit(step)
@@ -376,11 +439,12 @@ class Run:
             self.losers.steps.discard(step)
 
     async def admit(self, step: Try) -> None:
-        """Wait until a new step may have an effect, or end the task."""
+        """Wait until a new step may begin. Interrupt the task instead if the run must not go on."""
         lease = self.lease
         await self._prepare(step)
         if self.is_strict and not self._has_read_ahead:
-            # If the code does not fit the inner steps of an earlier run, no function is called.
+            # Before the first new step, decode the stored results of inner steps. If one no longer
+            # fits the code, the job is declined before the function of its outer step runs again.
             self._has_read_ahead = True
             for each in self.ledger.unfinished_parts():
                 self._read(each, is_in_step=False)
@@ -388,14 +452,19 @@ class Run:
             await lease.scheduler.sleep(CHECK_SECONDS)
         if lease.phase is Phase.STOPPING and not self.is_in_step:
             lease.enter(Phase.INTERRUPTED)
-        # Before the check, since another thread may end the attempt right after it.
+        # Set this before `check`. Another thread may end the attempt right after `check`, and
+        # `attempt_end` must then know that this step may have an effect.
         step.has_begun = lease.phase < Phase.INTERRUPTED and not branches.has_lost()
         await self.check()
 
     async def conclude(
         self, step: Try, ending: bytes | BaseException, given_up: Mapping[str, int]
     ) -> BaseException | None:
-        """Give a step its outcome, together with the tries that it leaves behind."""
+        """Record how a new step has ended, and store a result. Return the step's exception, if any.
+
+        For a race, `given_up` has the name and the `Try.nth` of each step that the losers left
+        unfinished.
+        """
         scheduler = self.lease.scheduler
         if not isinstance(ending, bytes) and self.ledger.is_full:
             self.warn(f"the job has no room for the failure of {step.name!r}, which may run again")
@@ -411,7 +480,7 @@ class Run:
         return None if isinstance(ending, bytes) else ending
 
     def leave_behind(self, race: Race) -> list[Try]:
-        """Stop waiting for the open tries of a race that is over, and return them."""
+        """Stop waiting for the unfinished steps in a race that is over, and return these steps."""
         tries = list(self.ledger.open)
         left = [it for it in tries if it.branch and set(it.branch.lineage) & set(race.branches)]
         for each in left:
@@ -441,9 +510,11 @@ class Run:
     async def _wait(
         self, step: Try, wait: Wait, is_over: Callable[[], Awaitable[bool]] | None = None
     ) -> None:
+        """Poll the queue until a sleep or a wait is over, or until the queue suspends the job."""
         if outer := self._running_step():
             text = f"{wait.name!r} waits inside the step {outer.name!r}, which then runs again"
-            # Release 2.2 has noticed that only in the step's own thread.
+            # Release 2.2 noticed such a wait only in the step's own thread. So that its tasks keep
+            # working, a wait in another thread gives only a warning, except in a strict queue.
             if _running.get() or self.ledger.strictness is Strictness.STRICT_QUEUE:
                 self.object_to(text)
             else:
@@ -471,11 +542,13 @@ class Run:
             await self.flush()
             if not self._must_end():
                 return await self._ask_queue(step, wait, number)
-        # This waits for the running steps, so it must not hold them back with its ticket.
+        # `_interrupt` waits for the running steps, and these steps may wait for the ticket above.
+        # So the ticket must be returned first.
         return await self._interrupt()
 
     async def _ask_queue(self, step: Try, wait: Wait, number: int) -> Step | None:
-        # No step begins while the job may be leaving.
+        # This call may suspend the job. A new step needs the same lock in `flush`, so no step
+        # begins during the call.
         async with self.lease.scheduler.lock:
             may_suspend = self._may_suspend()
             self._leave_lost_race()
@@ -487,6 +560,7 @@ class Run:
         return step.outcome
 
     def _may_suspend(self) -> bool:
+        """Return whether the job may leave this worker, because all its parts only wait."""
         scheduler = self.lease.scheduler
         races = dict(self.races)
         if self.losers.are_working or self.losers.cancelled:
@@ -496,33 +570,36 @@ class Run:
         waiting = set(self._waiting)
         if self.ledger.unsent or self.ledger.open - waiting - set(races):
             return False
-        # A branch may also be busy between its steps.
+        # A branch of a race may be running code between two steps. So each branch must be in a
+        # wait.
         resting = {branch for it in waiting if it.branch for branch in it.branch.lineage}
         if any(it.is_over or not resting.issuperset(it.branches) for it in races.values()):
             return False
         return not isinstance(scheduler, LoopScheduler) or scheduler.is_awaited()
 
     async def _prepare(self, step: Try) -> None:
-        """Let all branches catch up with the earlier runs, and store what the task has seen."""
+        """Before a new step: finish the replay, report skipped steps, and store outcomes."""
         await self.let_losers_end()
         await self._let_others_catch_up(step)
         if self.ledger.unused and self.is_strict:
             await self._give_up_lead(step)
             await self._let_others_catch_up(step)
-        # Only now, since a cancellation needs some turns of the loop to reach its step.
+        # This comes after the waits above, because a cancellation needs a few iterations of the
+        # event loop to reach its step.
         self.warn_of_cancelled()
         self.ledger.begin_work(step)
         if unused := list(self.ledger.unused):
             self.ledger.unused.clear()
             self.object_to(
                 f"the step {step.name!r} is new, but the task has skipped the stored step "
-                f"{unused[0]!r}. If a time-out or a race chose the way, use job.timeout or "
+                f"{unused[0]!r}. If a time-out or a race caused that, use job.timeout or "
                 f"job.race. If you renamed the step, pass former_name={unused[0]!r}, and wrap a "
                 "function that accepts that keyword in a lambda"
             )
         await self.flush()
 
     async def _let_others_catch_up(self, step: Try) -> None:
+        """Let other asyncio tasks and race branches replay their stored steps before a new step."""
         scheduler = self.lease.scheduler
         with scheduler.ticket(self.ledger.last_stored + 0.5) as ticket:
             await scheduler.turn(ticket)
@@ -533,9 +610,12 @@ class Run:
         self._leave_lost_race()
 
     async def _give_up_lead(self, step: Try) -> None:
-        """Let the time pass that the stored steps have taken, and that siblings need.
+        """Delay a new step while the task has not yet asked for all required stored steps.
 
-        Meanwhile another branch may reach a stored step, or a time-out may come as it did before.
+        A replay is faster than the original run, because stored steps take no time. So one thread
+        or asyncio task can reach a new step too early. During the delay, another thread or asyncio
+        task can reach the missing steps, or an `asyncio.timeout` can expire as it did in the
+        earlier run.
         """
         if self.is_in_loop:
             lead = self.ledger.saved_seconds() * 1.1 + REPLAY_LAG_SECONDS
@@ -549,7 +629,10 @@ class Run:
                 await self.lease.scheduler.sleep(CHECK_SECONDS)
 
     def object_to(self, text: str) -> None:
-        """React to code that may repeat an effect, or lose a value."""
+        """Report code that may repeat an effect or lose a value. A strict task is interrupted.
+
+        Any other task gets a warning, and goes on.
+        """
         if self.is_strict:
             step = self._running_step()
             self._decline(Objection(text, step is not None and step.kind == STEP))
@@ -561,7 +644,10 @@ class Run:
         raise self.lease.interruption()
 
     async def check(self) -> None:
-        """End a task that must not go on. A running step may still complete its inner steps."""
+        """Interrupt the task if the run must not go on, or if the caller's race is over.
+
+        While a worker stops, the function of a running step may still perform its inner steps.
+        """
         self._leave_lost_race()
         if self._must_end():
             await self._interrupt()
@@ -579,12 +665,13 @@ class Run:
         if not self.is_in_step:
             await self.let_steps_end()
         if isinstance(scheduler, LoopScheduler) and scheduler.is_in_child():
-            # With `asyncio.wait`, the task would take this branch for one that is done.
+            # If only this child task raised, `asyncio.wait` would report the child as done, and the
+            # main task would go on. So cancel the main task and all its children.
             scheduler.cancel()
             raise asyncio.CancelledError
         raise self.lease.interruption()
 
     @property
     def is_in_loop(self) -> bool:
-        """Whether the task is a coroutine."""
+        """Whether the task is a coroutine, which runs in an event loop."""
         return isinstance(self.lease.scheduler, LoopScheduler)

@@ -1,10 +1,15 @@
 """What a run does differently in a thread and in an event loop.
 
-The coroutines of `ThreadScheduler` never suspend, so `finish` runs them.
+The coroutines of `ThreadScheduler` never suspend, so `blocking.finish` can run them without a loop.
 
-In a loop, a task may have *branches*: further asyncio tasks, as in `gather`. Which of their steps
-ends first can decide its way. So each outcome has a number, and the task gets them in that order,
-one at a time, whether they are new or stored.
+In an event loop, the job's *main task* may start *child tasks*, as `gather` does. Which of their
+steps ends first can decide what the code does next, as with `asyncio.wait`. A replay must therefore
+deliver the outcomes in their original order. So each outcome has a number, and a step takes a
+*ticket* with that number. The step returns only when its ticket is the lowest, and the code has had
+time to react to the previous outcome.
+
+For example, if `b` ended before `a` in the first run, a replay of `gather(a, b)` lets `a` wait
+until `b` has returned. New outcomes wait for their turn in the same manner.
 """
 
 from __future__ import annotations
@@ -20,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 SETTLE_TURNS = 16
-"""In so many turns of the loop, an outcome has passed through `gather`, `wait` and the like."""
+"""An outcome passes through `gather`, `wait` and the like within this many loop iterations."""
 
 
 class _ThreadLock:
@@ -36,7 +41,7 @@ class _ThreadLock:
 
 
 class ThreadScheduler:
-    """Blocks its thread, and keeps no order among threads."""
+    """The scheduler for a task in a thread. It blocks, and does not order the steps of threads."""
 
     def __init__(self) -> None:
         """Begin a run."""
@@ -55,7 +60,7 @@ class ThreadScheduler:
 
 
 class LoopScheduler:
-    """Lets the branches of a task take turns."""
+    """The scheduler for an asyncio job. It delivers the outcomes of steps in a fixed order."""
 
     sleep = staticmethod(asyncio.sleep)
 
@@ -69,7 +74,10 @@ class LoopScheduler:
 
     @contextlib.contextmanager
     def ticket(self, number: float) -> Iterator[asyncio.Event]:
-        """Hold back all greater numbers during a block."""
+        """Hold a ticket during a block.
+
+        Meanwhile, tickets with greater numbers don't get their turn.
+        """
         if self.is_in_child() and (child := asyncio.current_task()):
             self._children.add(child)
         entry = number, asyncio.Event()
@@ -82,7 +90,7 @@ class LoopScheduler:
                 self._tickets[0][1].set()
 
     async def turn(self, ticket: Any) -> None:
-        """Wait until a ticket is the first, and the task has reacted to those before it."""
+        """Wait until a ticket is the lowest, and the code could react to earlier outcomes."""
         turns = 0
         while True:
             if self._tickets[0][1] is not ticket:
@@ -96,16 +104,23 @@ class LoopScheduler:
                 return
 
     def is_in_child(self) -> bool:
-        """Return whether the caller is a branch."""
+        """Return whether the caller is a child task, and not the job's main asyncio task."""
         return asyncio.current_task() is not self.main
 
     def is_awaited(self) -> bool:
-        """Return whether anything waits for the caller. Nothing does for the loser of a race."""
-        # asyncio has no public way to ask that.
+        """Return whether the caller is the main task, or a child task that something waits for.
+
+        Nothing waits for a child that is left over from `asyncio.wait(..., FIRST_COMPLETED)`, for
+        example.
+        """
+        # asyncio has no public way to ask whether a task is awaited.
         return not self.is_in_child() or bool(getattr(asyncio.current_task(), "_callbacks", True))
 
     def cancel(self) -> None:
-        """Cancel the task and its branches. Their `finally` blocks are not interrupted again."""
+        """Cancel the main task, and each child task that has held a ticket.
+
+        A second call does nothing, so the `finally` blocks of these tasks are not cancelled again.
+        """
         if self.main and not self._is_cancelled:
             self._is_cancelled = True
             for each in self.main, *self._children:

@@ -1,7 +1,10 @@
-"""Lets the jobs of one worker store their steps and results with one call, if these come together.
+"""Combines the calls with which the jobs of one worker store their steps and results.
 
-That call is only an attempt. After any other reply than success, each job makes its own call, and
-gets its own error. Storing an outcome twice does no harm.
+While earlier calls are under way, new outcomes wait in a list. A sender thread then stores all
+waiting outcomes with one call of `Jobs.store_all`.
+
+The combined call is only an optimization. If it does not report success for a job, that job makes
+its own call, and so gets its own error. Storing an outcome twice does no harm.
 """
 
 from __future__ import annotations
@@ -20,14 +23,15 @@ if TYPE_CHECKING:
     from concoord.object._jobterms import Step
 
 CALLS_MAX = 2
-"""So many calls may be under way. Steps that end meanwhile wait, and share the next one."""
+"""This many combined calls may be under way. Steps that end meanwhile share the next call."""
 
 PAUSE_SECONDS = 600
-"""How long nothing is shared if the token or the stored class lacks the method."""
+"""No calls are combined for this long if the token or the stored class lacks `store_all`."""
 
 JOBS_MAX = 100
+"""One combined call stores the outcomes of at most this many jobs."""
 JOB_BYTES_MAX = 16 << 10
-"""One call has at most so many jobs, each with results and notes of at most this size."""
+"""A job that has more than this many bytes to store makes its own call."""
 
 log = logging.getLogger("concoord.jobs")
 
@@ -38,7 +42,7 @@ class _Request(NamedTuple):
 
 
 class SharedStores:
-    """The threads that make those calls."""
+    """The list of outcomes that wait to be stored, and the threads that send them."""
 
     def __init__(self, client: Any, count_jobs: Callable[[], int]) -> None:
         """Start no thread yet. `count_jobs` returns how many jobs the worker has."""
@@ -50,14 +54,18 @@ class SharedStores:
         self._paused_until = 0.0
 
     def start(self) -> None:
-        """Start the threads. They must not belong to a task."""
+        """Start the sender threads.
+
+        The worker calls this, so that the threads belong to no task.
+        """
         for _ in range(CALLS_MAX):
             threading.Thread(target=self._serve, name="concoord-steps", daemon=True).start()
 
     def submit(self, job_id: str, token: int, stored: list[Step] | bytes) -> Future[bool] | None:
-        """Take steps, or the result of a job. The future tells whether they are stored.
+        """Queue a job's steps, or its final result. The future tells whether they were stored.
 
-        Return `None` if they can't be shared.
+        Return None if the job must make its own call, for example because it is the worker's only
+        job.
         """
         if _size(stored) > JOB_BYTES_MAX or self._count_jobs() < 2:
             return None
@@ -71,7 +79,7 @@ class SharedStores:
         return request.is_stored
 
     def close(self) -> None:
-        """Take no further steps. The threads end when they have sent the others."""
+        """Accept no further outcomes. The threads end once they have sent the waiting outcomes."""
         with self._changed:
             self._is_open = False
             self._changed.notify_all()

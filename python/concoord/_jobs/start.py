@@ -13,7 +13,10 @@ from concoord._host.runtime.functions import get, hosted_class
 from concoord._jobs.values import encode_for_job
 
 _NOT_GIVEN: Any = object()
-"""Below cluster version 4, this differs from None, which the queue gets to see."""
+"""The default of `per_key`.
+
+Below cluster version 4, it means 1, while None is passed to the queue.
+"""
 
 
 def start_job(

@@ -1,10 +1,13 @@
-"""Ends the threads that work for a job when its worker stops.
+"""Interrupts the threads that work for a job when the job's worker stops.
 
-These are the threads of its task and branches, and those of each `ThreadPoolExecutor` while they
-run what the job has submitted. `asyncio.to_thread` and `sync_to_async` use such pools.
+These are the thread of the task, the threads of its race branches, and each thread of a
+`ThreadPoolExecutor` while it runs work that the job has submitted. `asyncio.to_thread` and Django's
+`sync_to_async` use such pools.
 
-A thread gets `JobInterrupted` at its next line of Python. One that is blocked can't be ended, but
-neither its pool nor the exit of the process waits for it. Python has no public way to do any of it.
+Each thread gets `JobInterrupted` at its next line of Python. Python has no public way to raise an
+exception in another thread, so this module uses the C API through `ctypes`. A thread that is
+blocked outside of Python code can't be interrupted. If it belongs to a pool, it is abandoned (see
+`patches.py`), so that neither the pool nor the exit of the process waits for it.
 """
 
 # ruff: noqa: SLF001 - the functions of this module use private methods of `StepThreads`
@@ -31,19 +34,23 @@ _current: contextvars.ContextVar[StepThreads | None] = contextvars.ContextVar("o
 
 
 class StepThreads:
-    """The threads of one run, or of a branch of it."""
+    """The threads that work for one run, or for one part of a run, such as a branch of a race."""
 
     def __init__(self, hand_over: HandOver) -> None:
-        """Begin with none. `hand_over` submits work for a pool, and so can follow it."""
+        """Start with no threads. Work that the job submits to a pool goes through `hand_over`."""
         self._hand_over = hand_over
         self._parts: weakref.WeakSet[StepThreads] = weakref.WeakSet()
         self._lock = threading.RLock()
         self._busy: dict[threading.Thread, ThreadPoolExecutor | None] = {}
+        """The threads that are working for the job now, each with its pool if it has one."""
         self._submitted: weakref.WeakSet[Future[Any]] = weakref.WeakSet()
         self._is_ended = False
 
     def new_part(self, hand_over: HandOver | None = None) -> StepThreads:
-        """Return threads that end with these, but can also end alone."""
+        """Return a new group of threads.
+
+        Ending this group ends the new group, but not the reverse.
+        """
         part = StepThreads(hand_over or self._hand_over)
         with self._lock:
             part._is_ended = self._is_ended
@@ -52,7 +59,7 @@ class StepThreads:
 
     @contextlib.contextmanager
     def owning(self) -> Iterator[None]:
-        """Let the work that begins during a block belong to this run."""
+        """During a block, add the work that the caller submits to pools to this group."""
         outer = _current.set(self)
         try:
             yield
@@ -60,7 +67,7 @@ class StepThreads:
             _current.reset(outer)
 
     def end(self) -> None:
-        """Interrupt the threads, and drop what waits for one."""
+        """Interrupt the group's threads, and cancel its work that is still queued in pools."""
         with self._lock:
             if self._is_ended:
                 return
@@ -92,7 +99,8 @@ class StepThreads:
             with self._lock:
                 self._busy.pop(thread, None)
                 if self._is_ended:
-                    # The thread may go on to work that is not of this job.
+                    # The thread may run other work next, so withdraw an exception that is still
+                    # pending.
                     _raise_in(thread, None)
                     patches.take_back(thread)
 
@@ -101,7 +109,8 @@ class StepThreads:
             with self.owning(), self._using_thread(pool):
                 return work()
 
-        # Libraries still submit while they clean up after a cancellation.
+        # Libraries still submit work while they clean up after a cancellation. Let that work run
+        # untracked, instead of interrupting it.
         if self._is_ended:
             return submit(work)
         future = self._hand_over(pool, submit, owned)
@@ -111,7 +120,7 @@ class StepThreads:
 
 
 def stoppable() -> contextlib.AbstractContextManager[None]:
-    """Let a worker that stops interrupt this thread during a block."""
+    """Return a context manager during which a stopping worker may interrupt the calling thread."""
     threads = _current.get()
     return threads._using_thread(None) if threads else contextlib.nullcontext()
 
@@ -128,7 +137,10 @@ def _find_hand_over() -> HandOver | None:
 
 
 def _raise_in(thread: threading.Thread, error: type[BaseException] | None) -> None:
-    """Let a thread raise an exception, or with None withdraw that."""
+    """Make a thread raise `error` at its next line of Python.
+
+    None withdraws a pending exception.
+    """
     try:
         import ctypes
     except ImportError:  # Python can be built without it

@@ -119,12 +119,12 @@ class BaseTask:
 
     @property
     def is_async(self) -> bool:
-        """Whether it runs in the event loop of its worker."""
+        """Whether the task is an `async def`, which runs in the event loop of its worker."""
         return inspect.iscoroutinefunction(self.function)
 
     @property
     def is_decorated(self) -> bool:
-        """Whether its parameters are those of another function."""
+        """Whether a decorator wraps the function, so that `parameters` are the inner function's."""
         return hasattr(self.function, "__wrapped__")
 
     def offer(self) -> dict[str, Any]:
@@ -171,7 +171,7 @@ class Registry:
 
     _client: Client
     _strict_steps = False
-    """The default of its tasks. It also makes the strict ones `STRICT_QUEUE`."""
+    """The default `strict_steps` of the queue's tasks. If true, strict tasks get `STRICT_QUEUE`."""
 
     @functools.cached_property
     def tasks(self) -> dict[str, BaseTask]:
@@ -223,10 +223,12 @@ def start_arguments(
         arguments["per_key"] = per_key
     facts = {"trace": tracing.context()}
     if given is not None and (run := current.get()) and run.is_in_step:
-        # An id may be used again for another job.
+        # The new job's step keys derive from this origin. The same id may later be used for another
+        # job, so the origin also covers the task and the arguments.
         job = hashlib.sha256(repr((given, task, encoded)).encode()).hexdigest()
         facts["origin"] = f"step {run.step_key()} {job}"
     if any(facts.values()):
-        # The classes of earlier releases ignore what they don't know here, unlike a new argument.
+        # The class `Jobs` of an earlier release would refuse a new argument. But it ignores
+        # `kwargs` when `encoded` is given, so these facts are sent there.
         arguments["kwargs"] = {name: it for name, it in facts.items() if it}
     return arguments

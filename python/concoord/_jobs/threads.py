@@ -1,4 +1,7 @@
-"""The threads in which a worker runs tasks. Unlike an executor's, they let the process end."""
+"""The threads in which a worker runs tasks.
+
+They are daemon threads. The threads of a `ThreadPoolExecutor` would keep the process from exiting.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Threads:
-    """Grows to as many threads as are busy at once."""
+    """A pool of threads that starts a further thread whenever all its threads are busy."""
 
     def __init__(self) -> None:
         """Start none yet."""
@@ -27,7 +30,10 @@ class Threads:
         self._busy: set[int] = set()
 
     def run(self, function: Callable[[], None]) -> asyncio.Future[None]:
-        """Call a function with empty context variables."""
+        """Call a function in a thread with empty context variables.
+
+        The future tells when it has ended.
+        """
         loop = asyncio.get_running_loop()
         future: asyncio.Future[None] = loop.create_future()
 
@@ -58,7 +64,7 @@ class Threads:
         for thread in list(self._busy):
             for process in descendants_of_thread(thread):
                 with contextlib.suppress(OSError):
-                    # One with a process group of its own is meant to stay.
+                    # A process that has its own process group is meant to outlive the worker.
                     if os.getpgid(process) == os.getpgrp():
                         os.kill(process, signal.SIGTERM)
 

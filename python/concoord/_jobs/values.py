@@ -1,4 +1,4 @@
-"""Encodes the values of a job, in no more memory than a job may take, and reads them."""
+"""Encodes and decodes the values of a job. Encoding stops at the size limit of a job."""
 
 from __future__ import annotations
 
@@ -15,7 +15,11 @@ from concoord.exception import (
 )
 
 BYTES_MAX = 3 << 20
-"""As in `concoord.object._jobterms`, which a worker must import only from the cluster's code."""
+"""A copy of `JOB_BYTES_MAX` in `concoord.object._jobterms`.
+
+Hosted methods use this module, and their process must load `_jobterms` only from the code that the
+cluster stores. So this module can't import the constant.
+"""
 
 
 def encode_for_job(what: str, value: object) -> bytes:
@@ -30,7 +34,7 @@ def encode_for_job(what: str, value: object) -> bytes:
 
 
 def encoded_result(what: str, value: Any) -> bytes:
-    """Encode a result. If that fails, another attempt would only repeat the effects."""
+    """Encode a result, or raise `FatalJobError`: another attempt would only repeat the effects."""
     try:
         return encode_for_job(what, value)
     except TooLargeError as error:
@@ -41,7 +45,7 @@ def encoded_result(what: str, value: Any) -> bytes:
 
 
 def read_stored(encoded: bytes) -> tuple[Any, Any]:
-    """Decode a value. Return also a part that does not fit its class in this process, or None."""
+    """Decode a value. Also return its first part that no longer fits its class, or None."""
     with instances.misfits() as misfits:
         value = decode(encoded)
     return value, misfits[0] if misfits else None

@@ -1,12 +1,14 @@
 """A job worker: takes jobs while it has room, runs their tasks, and reports how they ended.
 
-An event loop takes the jobs. `async def` tasks run in it, and the others in threads. The worker
-holds its jobs through the session of its proxy, and has a name under which it hands them back: when
+An event loop takes the jobs. `async def` tasks run in that loop, and other tasks run in threads.
+The worker holds its jobs through the session of its proxy, so the queue frees the jobs if the
+worker dies. The worker also has a unique name, with which it *hands back* jobs to the queue: when
 it stops, and after a `take` whose reply was lost.
 
-A job's lease and its work end together. If the queue takes a job away, the task is cancelled or
-begins no further step. If the worker stops, it hands each job back once its work has ended, and
-cuts off only the work that outlasts the grace.
+If the queue takes a job away, the job's task is cancelled, or begins no further step. If the worker
+stops, running steps get a *grace* period, and each job is handed back once its steps have ended.
+Only the work that outlasts the grace period is *cut off*, which means that it is cancelled or
+interrupted.
 """
 
 from __future__ import annotations
@@ -44,7 +46,10 @@ if TYPE_CHECKING:
 CONCURRENCY = 10
 
 GRACE_SECONDS = 8
-"""With the time for the rest, this stays below the 10 s after which Docker kills a process."""
+"""The default grace period.
+
+It leaves time to hand back jobs within Docker's 10 s before SIGKILL.
+"""
 
 CLEAN_UP_SECONDS = 0.5
 """How long the work that is cut off has for its `finally` blocks."""
@@ -53,14 +58,17 @@ HAND_BACK_SECONDS = 5
 """How long a worker that stops waits for the cluster."""
 
 WATCH_SECONDS, LOOK_SECONDS = 0.5, 0.05
-"""How often a worker asks the queue which jobs it still holds, and how often it looks at them."""
+"""How often a worker asks the queue which jobs it still holds.
+
+`LOOK_SECONDS` is how often a stopping worker checks its running jobs.
+"""
 
 
 class Worker:
     """Runs the tasks of a proxy."""
 
     def __init__(self, jobs: Registry, concurrency: int, grace: Duration) -> None:
-        """Prepare to run so many jobs at once."""
+        """Prepare to run up to `concurrency` jobs at once."""
         self._grace = to_seconds("grace", grace)
         check_number("grace", self._grace)
         check_number("concurrency", concurrency, 1, COUNT_MAX)
@@ -73,7 +81,10 @@ class Worker:
         self._running: dict[asyncio.Future[None], Run] = {}
         self._limits: dict[Run, asyncio.TimerHandle] = {}
         self._warned: set[str | None] = set()
-        """The tasks that have had a job with another `per_key`, and None for an old class."""
+        """The tasks whose `per_key` has caused a warning.
+
+        None stands for the warning of an old class.
+        """
         self._threads = Threads()
         self._stores = SharedStores(self._client, lambda: len(self._running))
         self._has_room = asyncio.Event()
@@ -84,14 +95,17 @@ class Worker:
         step_threads.watch_pools()
 
     def stop(self, error: BaseException | None = None) -> None:
-        """Make `run` return, or raise this error. A second call ends the grace. Thread-safe."""
+        """Make `run` return, or raise `error`. A second call ends the grace period. Thread-safe."""
         try:
             self._stopped.set_result(error)
         except futures.InvalidStateError:
             self._grace = 0
 
     def terminate(self) -> None:
-        """Do `stop` for a signal, which is meant for the processes of the tasks, too."""
+        """Stop because of a signal.
+
+        Processes that tasks started get SIGTERM after the grace period.
+        """
         self._ends_processes = True
         self.stop()
 
@@ -130,7 +144,8 @@ class Worker:
             run.lease.enter(Phase.STOPPING)
         try:
             while self._running and clock() < began + self._grace:
-                # A stop costs no attempt, so a job goes back before its time limit.
+                # Stopping a worker must not cost a job an attempt, but passing the time limit
+                # would. So cut the job off just before its time limit.
                 for work, run in self._running.items():
                     if (
                         run in self._limits
@@ -206,7 +221,8 @@ class Worker:
         return await call(self._client, method, (self._name, *args), {})
 
     def _room(self) -> int:
-        # A job that waits for another one takes no place, or that might never get one.
+        # A job that blocks in `handle.result()` does not count towards the concurrency. Otherwise
+        # the job for which it waits might never get to run.
         slots = self._concurrency + sum(bool(it.blocked_by) for it in self._running.values())
         return min(slots, COUNT_MAX) - len(self._running)
 
@@ -219,11 +235,12 @@ class Worker:
             runs = earlier.intersection(self._running.values())
             if all(it.lease.has_old_class for it in runs):
                 continue
-            # If the queue can't say it, a job learns of its loss when it stores something.
+            # If this call fails, a lost job notices its loss later, when it next stores something.
             with contextlib.suppress(ConcoordError):
                 held = set(await self._call("tokens"))
                 for lease in (it.lease for it in runs):
-                    # A job may also be leaving by a call of its own.
+                    # While the lock is held, the job may be ending or suspending by its own call.
+                    # Then its token is missing, too, but the job is not lost.
                     if lease.taken["token"] not in held and not lease.scheduler.lock.locked():
                         lease.lose()
             for run in runs:
@@ -245,14 +262,20 @@ class Worker:
         work.add_done_callback(self._end)
 
     def _time_out(self, task: BaseTask, run: Run, work: asyncio.Future[None]) -> None:
-        """Free the place of a job. That counts the attempt by a timer of its own."""
+        """Cut off a job at its time limit.
+
+        The queue has its own timer, which counts the attempt.
+        """
         if run.lease.phase is not Phase.LEFT:
             log.error("%r has passed its time limit of %g s", run.lease, task.policy.time_limit)
         self._cut_off(run)
         work.cancel()
 
     def _cut_off(self, run: Run) -> None:
-        """Cancel a task. A thread ends at its next step, unless the worker stops before."""
+        """Cancel an asyncio job.
+
+        A job in a thread ends at its next step, or when the worker stops.
+        """
         run.lease.enter(Phase.LEFT)
         self._overdue.add(run.threads)
         if isinstance(scheduler := run.lease.scheduler, LoopScheduler):
@@ -281,7 +304,8 @@ class Worker:
             if limit := self._limits.pop(run, None):
                 limit.cancel()
             self._has_room.set()
-        # A worker that may not report must stop, or it would hold its jobs for ever.
+        # The error is the worker's own, such as a missing right to report results. The worker must
+        # stop, or it would hold its jobs forever.
         if not work.cancelled() and (error := work.exception()):
             self.stop(error)
 
@@ -301,7 +325,7 @@ async def _work_in_loop(task: BaseTask, run: Run) -> None:
 
 
 def run_until_signal(jobs: Registry, concurrency: int, grace: Duration) -> None:
-    """Run a worker until SIGTERM or SIGINT, which only the main thread gets, or until `close`."""
+    """Run a worker until the proxy is closed, or, in the main thread, until SIGTERM or SIGINT."""
     is_main = threading.current_thread() is threading.main_thread()
     numbers = (signal.SIGTERM, signal.SIGINT) if is_main else ()
     before = {number: signal.getsignal(number) for number in numbers}
@@ -312,7 +336,8 @@ def run_until_signal(jobs: Registry, concurrency: int, grace: Duration) -> None:
             number, handler = before.popitem()
             signal.signal(number, signal.SIG_DFL if handler is None else handler)
 
-    # A process that a task forks would ignore SIGTERM, and pass it on to this worker.
+    # Without this, a process that a task forks would inherit the signal handlers. That process
+    # would ignore SIGTERM, and pass the signal on to this worker.
     os.register_at_fork(after_in_child=restore)
 
     async def run() -> None:
@@ -350,7 +375,7 @@ def in_thread(jobs: Registry, concurrency: int, grace: Duration) -> Iterator[Non
 
 
 async def logged(worker: Worker) -> None:
-    """Run a worker in the background, where nobody would see its error for some time."""
+    """Run a worker in the background, and log its error at once, since nobody is awaiting it."""
     try:
         await worker.run()
     except Exception:

@@ -1,4 +1,4 @@
-"""What the proxies of a schedule share: its rules, and their calls."""
+"""What the proxies of a `Schedule` share: the rules of due times, and the calls to the cluster."""
 
 from concoord._base.old_names import add_old_names
 

@@ -59,23 +59,24 @@ _log = logging.getLogger("concoord.schedule")
 
 
 class _Queue:
-    """As much of the proxy of `Jobs` as a client needs."""
+    """A minimal stand-in for the proxy class of `Jobs`. `Client.object` needs only its `_class`."""
 
     _class = JOBS
 
 
 class NotAwaitedError(TypeError):
-    """The job of a thread is a coroutine. Unlike other exceptions of a job, this ends the loop."""
+    """A proxy for threads got a job that returns a coroutine. This error ends `run_forever`."""
 
 
 class TimeLimitError(Exception):
-    """A job was cancelled at its time limit. That counts as a death, and not as an exception."""
+    """A job was cancelled at its time limit. That counts like the death of the job's process."""
 
 
 def _leads_ms() -> Iterator[int]:
-    """Yield how far ahead each attempt chooses a first due time.
+    """Yield, for each attempt to set a rule, how far in the future its first due time must be.
 
-    The schedule may refuse one that has passed, and a period may be shorter than the round trip.
+    The schedule may refuse a due time that has passed. If the period is shorter than a round trip,
+    the next due time has always passed on arrival, so later attempts choose a later due time.
     """
     yield from (0, 0)
     yield from (2**power for power in range(16))
@@ -91,12 +92,15 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
         self.first_rule, self._first_replaces = rule, replace
         """The rule of the constructor, until it is set."""
         self.open_requests: dict[int, int] = {}
-        """The process of each `take` that waits, or whose run has not ended, by its request id."""
+        """By request id, the process id for each `take` that waits or whose run has not ended.
+
+        A forked child uses the process id to leave the requests of its parent alone.
+        """
         self._compat = Compat.from_env()
         self._is_returned = False
         self._has_seen_rule = False
         self._skipped_ms = 0
-        """When a `take` has skipped to the latest due time, unless it has returned a run since."""
+        """When `take` last skipped to the latest due time. It is 0 once `take` returns a run."""
         self._own_rule: StoredRule | None = None
         self._reported_rule: StoredRule | None = None
 
@@ -279,7 +283,8 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
         self._has_seen_rule = True
         if until_ms == TIME_MAX_MS:
             self._see_rule(rule)
-        # If due times are closer than a round trip, there is always a later one.
+        # Don't skip again right after a skip. If due times are closer together than a round trip,
+        # there is always a later due time, and no run would ever begin.
         has_skipped = reply["now_ms"] - self._skipped_ms < _SKIP_INTERVAL_MS
         if rule.catch_up == "latest" and reply["attempt"] == 1 and not has_skipped:
             latest_ms = rule.latest(reply["due_ms"], min(reply["now_ms"], until_ms))
@@ -331,14 +336,16 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
     ) -> None:
         max_failures, retry_delay, time_limit = limits
         try:
-            # A deployment during the last attempt must not lose the due time.
+            # `<=` allows one attempt beyond the limit. Otherwise a deployment that kills the
+            # process during the last attempt would lose the due time.
             if run.failures <= max_failures or not self._counts_deaths(time_limit):
                 await self._run_job(job, run, time_limit)
             else:
                 message = "%r is skipped: %d attempts have failed, died or exceeded the time limit"
                 _log.error(message, run, run.failures)
         except TimeLimitError:
-            # The timer of the cluster is late after an election.
+            # Release the run now. The cluster's own timer for the time limit can be late after an
+            # election.
             _log.exception("%r has exceeded its time limit of %g s", run, time_limit)
             await run._release(0)  # noqa: SLF001 - of this package
             return

@@ -29,7 +29,7 @@ NICKNAMES = {
 }
 
 _SAMPLE_YEARS = range(2001, 2029)
-"""These years have each kind of month."""
+"""These years contain each month with each possible length and first weekday."""
 
 _SCAN_SECONDS = 2 * DAY
 """No zone changes its clocks twice within this time."""

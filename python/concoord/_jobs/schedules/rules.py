@@ -161,7 +161,7 @@ def stored_task(
             message = "args, kwargs, priority and key belong to a job: give task, too"
             raise ValueError(message)
         return None
-    # Other schedules need none of these.
+    # These imports are local, because a schedule without a task does not need them.
     from concoord._jobs.tasks import BaseTask
     from concoord.object._jobterms import COUNT_MAX, PRIORITY_MAX, check_name, check_number
 
