@@ -1,4 +1,8 @@
-"""A strict job that works through items, collects their errors and raises one runs them again."""
+"""A task with its own `strict_steps` runs the same steps for several items: a *batch*.
+
+If the task collects the errors of its items and then raises, the failed steps run again. The steps
+of later items must not be mistaken for a refund, which would make the failure final.
+"""
 
 # ruff: noqa: F811 - fixtures
 
@@ -26,6 +30,8 @@ def _impatient():
 
 
 class Work:
+    """The two steps of each item. The steps named in `failing` fail at their first call."""
+
     def __init__(self, failing):
         self.failing = failing
         self.functions = {it: flaky(OSError()) if it in failing else flaky() for it in STEPS}
@@ -50,7 +56,7 @@ def check_dies(jobs, task):
 @pytest.mark.parametrize(
     "failing", [[it] for it in STEPS[:4]] + [STEPS[::2], STEPS[1:4:2]], ids=str
 )
-def test_loop_goes_on_after_a_failure(jobs, either, failing):
+def test_next_items_of_a_loop_do_not_make_a_failure_final(jobs, either, failing):
     async def task(job):
         errors = []
         for item in ITEMS:
@@ -67,7 +73,7 @@ def test_loop_goes_on_after_a_failure(jobs, either, failing):
 
 @pytest.mark.parametrize("kind", [asyncio.Lock, asyncio.Semaphore])
 @pytest.mark.parametrize("failing", STEPS[:4])
-def test_items_queue_behind_a_lock_of_asyncio(jobs, kind, failing):
+def test_items_that_wait_for_an_asyncio_lock_do_not_make_a_failure_final(jobs, kind, failing):
     async def task(job):
         async def one(item):
             async with lock:
@@ -83,7 +89,9 @@ def test_items_queue_behind_a_lock_of_asyncio(jobs, kind, failing):
 
 @pytest.mark.parametrize("threads", [1, 3], ids=["pool", "lock"])
 @pytest.mark.parametrize("failing", STEPS[:2])
-def test_items_queue_for_one_thread_or_a_lock(jobs, threads, failing):
+def test_items_that_wait_for_one_thread_or_a_lock_do_not_make_a_failure_final(
+    jobs, threads, failing
+):
     def task(job):
         def one(item):
             with lock:
@@ -137,7 +145,7 @@ SHAPES = [with_time_outs, in_chunks, in_pages, with_pauses, from_a_queue]
 
 @pytest.mark.parametrize("shape", [*SHAPES, after_another_failure])
 @pytest.mark.parametrize("failing", STEPS[:3])
-def test_other_shapes_of_a_batch_go_on(jobs, shape, failing):
+def test_failed_item_runs_again_in_other_kinds_of_loops(jobs, shape, failing):
     async def task(job):
         async def attempt(item):
             try:
@@ -153,7 +161,7 @@ def test_other_shapes_of_a_batch_go_on(jobs, shape, failing):
     work.check_finishes(jobs, task)
 
 
-def test_plain_threads_that_run_in_turn_are_a_batch(jobs):
+def test_threads_that_run_one_after_another_count_as_a_batch(jobs):
     def task(job):
         def one(item):
             try:
@@ -189,23 +197,23 @@ def test_wait_that_looks_like_the_next_item_gives_a_warning(jobs, local):
     assert "'refunded b' looks like" in jobs.show(handle.id)["warnings"][0]
 
 
-@pytest.mark.parametrize("place", ["handler", "same turn", "next turn", "after the loop"])
-def test_refund_in_or_after_a_loop_makes_the_failure_final(jobs, either, place):
+@pytest.mark.parametrize("where", ["handler", "same turn", "next turn", "after the loop"])
+def test_refund_in_or_after_a_loop_makes_the_failure_final(jobs, either, where):
     async def task(job):
         async def call(name, function=int):
             await done(job.step(name, function))
 
         errors = []
         for item in ITEMS:
-            if errors and place == "next turn":
+            if errors and where == "next turn":
                 await call(f"refund {item}")
             try:
                 await call(f"ship {item}", ship if item == "a" else int)
             except OSError as error:
                 errors.append(error)
-                if place == "handler":
+                if where == "handler":
                     await call(f"refund {item}")
-            if errors and place == "same turn":
+            if errors and where == "same turn":
                 await call(f"refund {item}")
         if errors:
             await call("refund")
@@ -215,7 +223,7 @@ def test_refund_in_or_after_a_loop_makes_the_failure_final(jobs, either, place):
     check_dies(jobs, either(task))
 
 
-def test_state_machine_is_no_batch(jobs):
+def test_refund_in_a_state_machine_makes_the_failure_final(jobs):
     def task(job):
         state = "ship"
         errors = []
@@ -232,7 +240,7 @@ def test_state_machine_is_no_batch(jobs):
     check_dies(jobs, task)
 
 
-def test_later_task_with_the_same_code_is_no_item(jobs):
+def test_refund_in_a_later_gather_with_the_same_helper_makes_the_failure_final(jobs):
     async def task(job):
         async def call(name, function):
             await job.step(name, function)
@@ -245,7 +253,7 @@ def test_later_task_with_the_same_code_is_no_item(jobs):
     check_dies(jobs, task)
 
 
-def test_item_that_waits_for_the_outcomes_of_all_reacts_to_them(jobs):
+def test_item_that_waits_for_a_failed_item_and_refunds_makes_the_failure_final(jobs):
     async def task(job):
         async def one(item):
             await asyncio.sleep(0.02 * ITEMS.index(item))

@@ -28,7 +28,7 @@ def fail():
 
 
 def outlast(name, effects, effect):
-    """Have an effect only after another step."""
+    """Wait until the effect `name` has happened, and only then have the effect `effect`."""
     until(lambda: name in effects)
     effects.append(effect)
 
@@ -54,9 +54,9 @@ def test_concurrent_step_goes_on_after_a_failure_in_gather(jobs, local):
     assert warnings_of(jobs, local, task) == []
 
 
-@pytest.mark.parametrize("way", ["group", "wait_for", "cancel"])
-def test_next_step_warns_of_the_thread_of_a_cancelled_one(jobs, local, way):
-    if way == "group" and sys.version_info < (3, 11):
+@pytest.mark.parametrize("form", ["group", "wait_for", "cancel"])
+def test_next_step_warns_if_the_thread_of_a_cancelled_step_still_runs(jobs, local, form):
+    if form == "group" and sys.version_info < (3, 11):
         pytest.skip("Python has no TaskGroup")
 
     async def task(job):
@@ -70,13 +70,13 @@ def test_next_step_warns_of_the_thread_of_a_cancelled_one(jobs, local, way):
 
         shipping = job.step("ship", asyncio.to_thread, ship)
         with contextlib.suppress(Exception):
-            if way == "group":
+            if form == "group":
                 async with asyncio.TaskGroup() as group:
                     group.create_task(shipping)
                     group.create_task(job.step("mail", mail))
             pending = asyncio.create_task(shipping)
             await asyncio.to_thread(has_begun.wait)
-            if way == "wait_for":
+            if form == "wait_for":
                 await asyncio.wait_for(pending, 0)
             pending.cancel()
         await job.step("refund", effects.append, "refund")
@@ -113,8 +113,8 @@ def test_end_of_the_task_warns_if_the_thread_of_a_cancelled_step_has_succeeded(
     assert warnings_of(jobs, local, task) == expected
 
 
-@pytest.mark.parametrize("way", ["cancel", "leave"])
-def test_end_of_the_task_warns_of_a_thread_that_it_has_just_left(jobs, local, way):
+@pytest.mark.parametrize("form", ["cancel", "leave"])
+def test_end_of_the_task_warns_if_the_thread_of_an_unfinished_step_still_runs(jobs, local, form):
     async def task(job):
         def ship():
             has_begun.set()
@@ -123,7 +123,7 @@ def test_end_of_the_task_warns_of_a_thread_that_it_has_just_left(jobs, local, wa
         in_pool = asyncio.get_running_loop().run_in_executor
         pending = asyncio.create_task(job.step("ship", in_pool, pool, ship))
         await asyncio.to_thread(has_begun.wait)
-        if way == "cancel":
+        if form == "cancel":
             pending.cancel()
 
     has_begun = threading.Event()

@@ -1,4 +1,8 @@
-"""A failure becomes final only by a step that depends on it, in whichever thread or task."""
+"""With steps in several threads or asyncio tasks, only a dependent step makes a failure final.
+
+A step that merely begins after the failure must not. A trial replay tells the two apart: it replays
+the task while the failed step is *held*, which means that the step neither returns nor raises.
+"""
 
 # ruff: noqa: F811 - fixtures
 
@@ -44,7 +48,7 @@ def fail():
 
 
 def outlast_failure(job, name="slow"):
-    """Do a step that ends only when the task has got a failure."""
+    """Perform a step that ends only after another step of the task has failed."""
 
     def may_end():
         return job.attempt > 1 or bool(job._run.ledger.failed)
@@ -59,7 +63,7 @@ def outlast_failure(job, name="slow"):
 
 
 async def together(job, *functions):
-    """Run each in a thread or an asyncio task of its own."""
+    """Run each function in its own thread or asyncio task, and return the results."""
     if isinstance(job, AsyncJob):
         return await asyncio.gather(*(it() for it in functions))
     with ThreadPoolExecutor(len(functions)) as pool:
@@ -75,7 +79,8 @@ def test_independent_steps_in_a_pool_are_retried(jobs, size, form):
     def task(job):
         def step(name, function):
             if name == "s0":
-                # New work after a failure counts as a reaction if it begins with an unknown step.
+                # Fail only after all work is submitted. Work that is submitted after a failure
+                # could count as a reaction to that failure.
                 is_submitted.wait()
             else:
                 outlast_failure(job, f"before {name}")
@@ -92,8 +97,8 @@ def test_independent_steps_in_a_pool_are_retried(jobs, size, form):
     assert attempts_of(jobs, task) == 2
 
 
-@pytest.mark.parametrize("place", ["task", "step"])
-def test_independent_steps_in_plain_threads_are_retried(jobs, place):
+@pytest.mark.parametrize("where", ["task", "step"])
+def test_independent_steps_in_plain_threads_are_retried(jobs, where):
     first = flaky(OSError())
 
     def task(job):
@@ -121,7 +126,7 @@ def test_independent_steps_in_plain_threads_are_retried(jobs, place):
             each.join()
         raise_first(errors)
 
-    if place == "task":
+    if where == "task":
         assert attempts_of(jobs, task) == 2
     else:
         handle = deploy(jobs, lambda job: job.step("all", task, job), strict_steps=True).start()
@@ -130,7 +135,7 @@ def test_independent_steps_in_plain_threads_are_retried(jobs, place):
         assert "move both out of the step 'all'" in warning
 
 
-def test_steps_of_the_task_beside_an_unseen_failure_are_no_reaction(jobs, either):
+def test_steps_after_an_unnoticed_background_failure_do_not_make_it_final(jobs, either):
     first = flaky(OSError())
 
     async def in_loop(job):
@@ -155,12 +160,12 @@ def test_new_step_waits_for_a_thread_that_is_behind_in_its_replay(jobs):
     first = flaky(OSError())
 
     def task(job):
-        def sibling():
+        def other_part():
             until(lambda: job.attempt == 1 or bool(job._run.ledger.tries))
             job.step("s1", int)
 
         with ThreadPoolExecutor() as pool:
-            pending = pool.submit(sibling)
+            pending = pool.submit(other_part)
             if job.attempt == 1:
                 pending.result()
             job.step("s0", first)
@@ -188,15 +193,15 @@ def sharing_errors(first, later):
     return task
 
 
-@pytest.mark.parametrize("place", ["task", "race"])
-def test_siblings_may_share_a_list_of_exceptions(jobs, either, place):
+@pytest.mark.parametrize("where", ["task", "race"])
+def test_concurrent_steps_may_collect_their_exceptions_in_one_list(jobs, either, where):
     later = Mock(return_value=None)
     task = either(sharing_errors(flaky(OSError()), lambda job: done(job.step("s1", later))))
 
     async def racing(job):
         await done(job.timeout("all", 60, task, job))
 
-    assert attempts_of(jobs, task if place == "task" else either(racing)) == 2
+    assert attempts_of(jobs, task if where == "task" else either(racing)) == 2
     assert later.call_count == 1
 
 
@@ -213,7 +218,7 @@ def test_hooks_see_a_failure_once(jobs, either):
     assert (attempts_of(jobs, either(task)), seen) == (2, [OSError])
 
 
-def test_replay_may_raise_before_a_sibling_is_back_at_its_stored_steps(jobs):
+def test_run_may_raise_before_another_asyncio_task_has_replayed_its_steps(jobs):
     first = flaky(OSError())
     runs = []
 
@@ -226,7 +231,7 @@ def test_replay_may_raise_before_a_sibling_is_back_at_its_stored_steps(jobs):
     async def task(job):
         runs.append(job.attempt)
         pending = [asyncio.create_task(it) for it in (job.step("s0", first), chain(job))]
-        # A worker may be slow in one run, and quick in the next.
+        # Only the first run waits for the chain, as if later runs were on a faster worker.
         await asyncio.wait(pending, timeout=60 if len(runs) == 1 else 0.01)
         await asyncio.gather(*pending)
 
@@ -234,7 +239,7 @@ def test_replay_may_raise_before_a_sibling_is_back_at_its_stored_steps(jobs):
 
 
 @pytest.mark.parametrize("limit", [asyncio.BoundedSemaphore, asyncio.Semaphore])
-def test_steps_that_queue_behind_failed_ones_are_no_reaction(jobs, limit):
+def test_steps_that_wait_for_a_semaphore_do_not_make_a_failure_final(jobs, limit):
     fetch = {it: flaky(OSError()) for it in "abc"}
 
     async def task(job):
@@ -249,8 +254,8 @@ def test_steps_that_queue_behind_failed_ones_are_no_reaction(jobs, limit):
     assert (handle.result(), jobs.show(handle.id)["warnings"]) == (None, [])
 
 
-@pytest.mark.parametrize("place", ["task", "race"])
-def test_compensation_that_follows_a_shared_flag_makes_the_failure_final(jobs, either, place):
+@pytest.mark.parametrize("where", ["task", "race"])
+def test_compensation_that_follows_a_shared_flag_makes_the_failure_final(jobs, either, where):
     async def order(job):
         async def ship():
             try:
@@ -271,12 +276,12 @@ def test_compensation_that_follows_a_shared_flag_makes_the_failure_final(jobs, e
     async def racing(job):
         await done(job.timeout("all", 60, either(order), job))
 
-    check_final(jobs, either(order if place == "task" else racing))
+    check_final(jobs, either(order if where == "task" else racing))
 
 
 def test_time_out_of_a_held_step_is_not_taken_for_its_failure(jobs):
     async def task(job):
-        # Only the replay meets the time-out.
+        # The time-out is short only in the trial replay, after `ship` has been called.
         seconds = 0.01 if ship.called else 60
         shipping = asyncio.wait_for(job.step("ship", ship), seconds)
         results = await asyncio.gather(shipping, return_exceptions=True)
@@ -304,9 +309,9 @@ def test_failure_stays_stored_if_the_worker_loses_the_job_in_a_trial_replay(jobs
 
 
 @pytest.mark.parametrize(
-    "place", ["task", "new work", "earlier work", "callback", "thread", "variable", "same work"]
+    "where", ["task", "new work", "earlier work", "callback", "thread", "variable", "same work"]
 )
-def test_compensation_in_any_thread_makes_the_failure_final(jobs, place):
+def test_compensation_in_any_thread_makes_the_failure_final(jobs, where):
     def task(job):
         def undo(future):
             with contextlib.suppress(ConnectionError):
@@ -319,9 +324,9 @@ def test_compensation_in_any_thread_makes_the_failure_final(jobs, place):
                 job.step("ship", fail)
             except ConnectionError as error:
                 errors.append(error)
-                if place == "same work":
+                if where == "same work":
                     refund()
-                if place != "variable":
+                if where != "variable":
                     raise
 
         refund = functools.partial(job.step, "refund", int)
@@ -329,17 +334,17 @@ def test_compensation_in_any_thread_makes_the_failure_final(jobs, place):
         errors = []
         with ThreadPoolExecutor(2) as pool:
             shipping = pool.submit(ship)
-            if place == "earlier work":
+            if where == "earlier work":
                 pool.submit(undo, shipping)
-            if place == "callback":
+            if where == "callback":
                 shipping.add_done_callback(undo)
             may_ship.set()
             until(shipping.done)
-            if place == "task":
+            if where == "task":
                 undo(shipping)
-            if place == "variable" or (place == "new work" and shipping.exception()):
+            if where == "variable" or (where == "new work" and shipping.exception()):
                 pool.submit(refund)
-            if place == "thread":
+            if where == "thread":
                 thread = threading.Thread(target=undo, args=[shipping])
                 thread.start()
                 thread.join()
@@ -348,7 +353,7 @@ def test_compensation_in_any_thread_makes_the_failure_final(jobs, place):
     check_final(jobs, task)
 
 
-def test_work_that_follows_a_wait_for_the_first_exception_makes_it_final(jobs):
+def test_step_after_a_wait_for_the_first_exception_makes_the_failure_final(jobs):
     def task(job):
         with ThreadPoolExecutor(2) as pool:
             shipping = pool.submit(job.step, "ship", fail)
@@ -399,14 +404,14 @@ def test_independent_chains_of_asyncio_are_retried(jobs, form):
 
 @pytest.mark.parametrize("is_nested", [False, True])
 @pytest.mark.parametrize(
-    "way", ["await", "late await", "peek", "gather", "new tasks", "late new tasks", "wait_for"]
+    "form", ["await", "late await", "peek", "gather", "new tasks", "late new tasks", "wait_for"]
 )
-def test_compensation_in_any_asyncio_task_makes_the_failure_final(jobs, way, is_nested):
+def test_compensation_in_any_asyncio_task_makes_the_failure_final(jobs, form, is_nested):
     async def order(job):
         async def has_failed():
-            if "late" in way or way == "peek":
+            if "late" in form or form == "peek":
                 await asyncio.sleep(0.01)
-            if way == "peek":
+            if form == "peek":
                 await asyncio.wait([shipping])
                 return bool(shipping.exception())
             with contextlib.suppress(ConnectionError):
@@ -416,12 +421,12 @@ def test_compensation_in_any_asyncio_task_makes_the_failure_final(jobs, way, is_
         async def undo():
             if await has_failed():
                 refund = job.step("refund", int)
-                await (asyncio.gather(refund) if "new" in way else refund)
+                await (asyncio.gather(refund) if "new" in form else refund)
 
-        if way == "gather":
+        if form == "gather":
             results = await asyncio.gather(job.step("ship", fail), return_exceptions=True)
             await asyncio.gather(job.step("refund", int))
-        elif way == "wait_for":
+        elif form == "wait_for":
             try:
                 await asyncio.wait_for(job.step("ship", fail), 60)
             finally:

@@ -1,4 +1,4 @@
-"""When the failure of a step is final, when the step runs again, and what a job says about it."""
+"""When a step's failure is final, when the step runs again, and which warnings the job gets."""
 
 # ruff: noqa: F811 - fixtures
 
@@ -62,7 +62,7 @@ def test_strict_job_that_has_refunded_ships_only_if_an_operator_says_so(jobs, ei
 
 
 @ENDINGS
-def test_other_job_takes_both_ways_with_a_warning(jobs, either, ending):
+def test_job_without_strict_steps_refunds_and_ships_with_a_warning(jobs, either, ending):
     effects = []
     handle = deploy(jobs, either(order(effects, ending))).start()
     assert (handle.result(), effects) == (None, ["charge", "refund", "ship"])
@@ -72,7 +72,7 @@ def test_other_job_takes_both_ways_with_a_warning(jobs, either, ending):
 
 
 @pytest.mark.parametrize("proxy", [Jobs, aio.Jobs])
-def test_queue_sets_the_default_of_its_tasks(proxy):
+def test_queue_sets_the_default_of_strict_steps_for_its_tasks(proxy):
     strict = proxy("127.0.0.1:1", strict_steps=True)
     strict.connect_to("127.0.0.1:2")
     assert strict.task(name="a")(lambda job: None).strict_steps
@@ -99,7 +99,7 @@ def test_strict_job_retries_a_failure_that_no_step_has_followed(jobs):
 
 
 @pytest.mark.parametrize("handler", [["cancel"], ["cancel", "notify"]], ids=len)
-def test_run_that_misses_a_time_out_of_asyncio_begins_no_step(jobs, local, handler):
+def test_run_begins_no_step_if_an_earlier_asyncio_time_out_does_not_recur(jobs, local, handler):
     effects = []
 
     async def book(job):
@@ -120,7 +120,7 @@ def test_run_that_misses_a_time_out_of_asyncio_begins_no_step(jobs, local, handl
     assert "use job.timeout" in jobs.show(handle.id)["waits_for"]
 
 
-def test_time_out_of_asyncio_comes_again_although_the_run_skips_a_slow_step(jobs, monkeypatch):
+def test_new_step_waits_for_an_earlier_asyncio_time_out_to_recur(jobs, monkeypatch):
     effects = []
 
     async def book(job):
@@ -140,7 +140,7 @@ def test_time_out_of_asyncio_comes_again_although_the_run_skips_a_slow_step(jobs
 
 
 @pytest.mark.parametrize("is_beside", [False, True])
-def test_task_that_ends_on_another_way_gets_a_warning(jobs, is_beside):
+def test_task_that_ends_without_a_stored_step_gets_a_warning(jobs, is_beside):
     async def task(job):
         beside = [job.step("pack", asyncio.sleep, 0.05)] if is_beside else []
         if job.attempt == 1:
@@ -199,22 +199,24 @@ def test_job_whose_inner_step_does_not_fit_is_declined_before_any_call(jobs, loc
     assert (handle.result(), calls) == (7, [1, 2])
 
 
-def test_inner_misfit_that_only_a_call_shows_ends_the_job(jobs, local, monkeypatch):
+def test_job_dies_if_an_unfit_inner_result_is_noticed_only_inside_its_outer_step(
+    jobs, local, monkeypatch
+):
     async def task(job):
         async def outer():
             calls.append(job.attempt)
             await job.step("inner", model, amount=7)
             has_inner.set()
-            await has_sibling.wait()
+            await has_other_step.wait()
             raise OSError
 
-        async def sibling():
+        async def other_part():
             await job.step("b", has_inner.wait)
-            has_sibling.set()
+            has_other_step.set()
 
         has_inner = asyncio.Event()
-        has_sibling = asyncio.Event()
-        await asyncio.gather(job.step("outer", outer), sibling())
+        has_other_step = asyncio.Event()
+        await asyncio.gather(job.step("outer", outer), other_part())
 
     calls = []
     model = define_price(monkeypatch, amount=(int, ...))
@@ -228,7 +230,7 @@ def test_inner_misfit_that_only_a_call_shows_ends_the_job(jobs, local, monkeypat
 
 @pytest.mark.parametrize("is_strict", [False, True])
 @pytest.mark.parametrize("removed", ["first", "second"])
-def test_branch_of_gather_may_be_removed(jobs, local, is_strict, removed):
+def test_step_of_a_gather_may_be_removed_from_the_code(jobs, local, is_strict, removed):
     async def task(job):
         await asyncio.gather(*(job.step(it, functions[it]) for it in list(functions)))
         await job.sleep("nap", 5)
@@ -297,7 +299,7 @@ def test_job_that_dies_of_a_caught_failure_names_the_remedy(jobs, either):
 
 @pytest.mark.parametrize("release", ["2.0", "2.1"])
 @pytest.mark.parametrize("is_stored", [False, True])
-def test_next_attempt_of_release_2_1_runs_a_caught_step(
+def test_with_compat_2_1_the_next_attempt_runs_a_step_whose_failure_was_caught(
     jobs, local, either, monkeypatch, release, is_stored
 ):
     send = {"ann": flaky(ConnectionError()), "bob": flaky()}
@@ -310,14 +312,16 @@ def test_next_attempt_of_release_2_1_runs_a_caught_step(
     assert [it.call_count for it in send.values()] == [2, 1]
 
 
-def test_strict_task_ignores_the_choice_of_release_2_1(jobs, monkeypatch):
+def test_strict_task_ignores_compat_2_1(jobs, monkeypatch):
     monkeypatch.setenv("CONCOORD_COMPAT", "2.1")
     with pytest.raises(JobFailedError, match="is final"):
         deploy(jobs, order([], "raise"), strict_steps=True).start().result()
 
 
 @pytest.mark.parametrize("release", ["", "2.1", "2.2"])
-def test_wrong_arguments_fail_at_once_only_as_in_release_2_1(jobs, local, monkeypatch, release):
+def test_wrong_arguments_fail_the_job_at_once_only_with_compat_2_1(
+    jobs, local, monkeypatch, release
+):
     monkeypatch.setenv("CONCOORD_COMPAT", release)
     deploy(jobs, lambda job, one: None, max_attempts=1)
     handle = jobs.start("task", [1, 2])
@@ -335,7 +339,8 @@ def too_many_requests():
     headers["Retry-After"] = "5"
     headers.status = 429
     error = urllib.error.HTTPError("url", 429, "slow down", headers, io.BytesIO(b"5"))
-    atexit.register(error.close)  # Python 3.14 warns otherwise
+    # Python 3.14 warns of an `HTTPError` that is never closed.
+    atexit.register(error.close)
     return error
 
 
@@ -394,7 +399,7 @@ def test_strict_task_is_told_that_its_exception_is_a_partial_copy(jobs, local, f
     assert fetch.call_count == 1
 
 
-def test_partial_copy_stays_although_a_step_in_its_handler_fails(jobs):
+def test_partly_stored_failure_is_not_retried_when_a_step_in_its_handler_fails(jobs):
     card = flaky(too_many_requests())
     debit = Mock(side_effect=lambda: int("1" if debit.call_count > 2 else "one"))
 
@@ -407,7 +412,7 @@ def test_partial_copy_stays_although_a_step_in_its_handler_fails(jobs):
     assert (deploy(jobs, pay).start().result(), card.call_count) == (1, 1)
 
 
-def test_failures_leave_room_for_results(jobs):
+def test_stored_failures_leave_room_in_the_job_for_results(jobs):
     poll = flaky(*(OSError("x" * 16_000) for _ in range(250)))
 
     def task(job):

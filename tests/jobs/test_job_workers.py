@@ -1,4 +1,4 @@
-"""A worker's hold on its jobs, and what surrounds a task, on one replica."""
+"""Job workers on a cluster of one replica: stopping, cancellation, Django and tracing."""
 
 import asyncio
 import enum
@@ -32,7 +32,7 @@ def jobs(cluster, request):
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_stop_stores_running_steps_and_hands_each_job_back_when_it_rests(jobs, caplog, is_async):
+def test_stopping_worker_hands_each_job_back_once_its_steps_are_stored(jobs, caplog, is_async):
     caplog.set_level("INFO", "concoord.jobs")
     calls = []
 
@@ -60,7 +60,7 @@ def test_stop_stores_running_steps_and_hands_each_job_back_when_it_rests(jobs, c
 
 
 @pytest.mark.parametrize("where", ["step", "pool", "to_thread", "branch"])
-def test_threads_of_a_step_end_with_the_grace(jobs, where):
+def test_threads_of_a_step_are_interrupted_when_the_grace_period_ends(jobs, where):
     seen = []
 
     def work():
@@ -93,7 +93,7 @@ def test_threads_of_a_step_end_with_the_grace(jobs, where):
     handle.cancel()
 
 
-def test_pool_keeps_its_size_after_a_stop(jobs):
+def test_pool_starts_no_extra_thread_after_a_worker_has_abandoned_one(jobs):
     def block():
         threads.append(threading.current_thread())
         is_free.wait()
@@ -114,7 +114,7 @@ def test_pool_keeps_its_size_after_a_stop(jobs):
     handle.cancel()
 
 
-def test_time_limit_ends_the_wait_for_a_loser(jobs):
+def test_time_limit_ends_the_wait_for_the_step_of_a_losing_branch(jobs):
     def book():
         has_begun.set()
         is_free.wait()
@@ -213,7 +213,7 @@ def test_blocked_thread_of_a_pool_does_not_keep_the_process_alive(cluster, jobs,
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_time_out_spans_a_stop_of_its_worker(jobs, is_async):
+def test_job_timeout_continues_on_another_worker(jobs, is_async):
     calls = []
 
     def approve(job):
@@ -235,7 +235,7 @@ def test_time_out_spans_a_stop_of_its_worker(jobs, is_async):
         assert (handle.result(30), len(calls)) == ("carol", 2)
 
 
-def test_cancellation_reaches_both_kinds_of_tasks_and_frees_their_places(jobs):
+def test_cancellation_reaches_plain_and_async_tasks_and_frees_the_worker(jobs):
     seen = []
 
     @jobs.task

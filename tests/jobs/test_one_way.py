@@ -1,8 +1,13 @@
-"""Random tasks, interrupted anywhere. No job takes two ways, and no stored step runs again.
+"""Runs random tasks under random faults. Each job must keep to one branch of its code.
 
-Each call of a step's function has another outcome. When one begins, all that its task has seen
-until then is *binding*: each later run must see the same. A *harmless* task has only
-siblings that ignore each other's failures, so its job must finish.
+Each call of a step's function has a different outcome. When such a call begins, all outcomes that
+the task has seen so far become *binding*: each later run must see the same outcomes. Also, no step
+whose result is stored may run again.
+
+In a *harmless* task, concurrent steps ignore each other's failures. So no failure may become final,
+and the job must finish.
+
+The tests whose names end in `is_found` plant a bug, and check that the random tasks detect it.
 """
 
 import asyncio
@@ -27,15 +32,18 @@ from concoord.testing import LocalJobs
 
 SEEDS = int(os.environ.get("JOB_SEEDS", "500"))
 RISKS = "step", "step", "retries", "job.race", "job.timeout"
+"""The kinds of calls whose exception a random task lets pass through a `try` statement."""
 LEAVES = "step", "step", "retries", "sleep", "signal", "any"
+"""The kinds of statements that contain no further statements."""
 CREWS = "own steps", "shared list", "late tasks", "early raise"
+"""The ways in which a harmless task runs three chains of steps at once."""
 DOUBTS = "plan", "tally", "inner flag"
-"""Their refunds look like other work, so only a strict queue keeps them to one way."""
+"""The statements whose refund looks like unrelated work. Only a strict queue handles these."""
 CAUGHT = ConnectionError, TimeoutError, asyncio.TimeoutError, JobFailedError
 
 
 def program(rng, kinds, depth):
-    """Return a list of statements. Each has a kind, two blocks, and two leaves."""
+    """Return random statements. Each has a kind, two nested blocks, and two kinds of leaves."""
     statements = []
     for _ in range(rng.randint(1, 2) + depth // 2):
         kind = rng.choice([*LEAVES, *kinds] if depth else LEAVES)
@@ -46,7 +54,7 @@ def program(rng, kinds, depth):
 
 
 def crew(rng):
-    """Return a statement with chains of leaves, and with how many of them may run at once."""
+    """Return a harmless statement: its kind, three chains of leaves, and how many run at once."""
     chains = [rng.choices(["step", "step", "retries", "sleep"], k=2) for _ in range(3)]
     return rng.choice(CREWS), chains, rng.randint(2, 3)
 
@@ -56,7 +64,7 @@ async def done(value):
 
 
 class Loop(asyncio.SelectorEventLoop):
-    """Its time jumps to the next timer."""
+    """An event loop with a simulated clock, which jumps to the next timer instead of waiting."""
 
     def __init__(self):
         super().__init__()
@@ -73,6 +81,8 @@ class Loop(asyncio.SelectorEventLoop):
 
 
 class World:
+    """One random task with its queue. `faults` collects each violation that the task observes."""
+
     def __init__(self, seed, is_async, is_harmless, *, is_strict_queue=True, doubts=DOUBTS):
         self.rng, self.is_async, self.numbers = random.Random(seed), is_async, itertools.count(2)
         kinds = ["if", "if", "loop", "repeat", "finally", "nest", "children"]
@@ -122,13 +132,13 @@ class World:
         return later() if self.is_async else outcome()
 
     async def observe(self, key, seen, awaitable):
-        """Return whether it has succeeded."""
+        """Record the outcome of `awaitable`, and return whether it has succeeded."""
         with contextlib.suppress(*CAUGHT):
             await self.risk(key, seen, awaitable)
         return seen[key][0]
 
     async def risk(self, key, seen, awaitable):
-        """Observe an outcome, but let its exception pass."""
+        """Record the outcome of `awaitable`, and let its exception propagate."""
         try:
             self.see(key, seen, (True, repr(await awaitable)))
         except CAUGHT as error:
@@ -150,7 +160,8 @@ class World:
             racers = {it: self.branch(job, block, f"{name} {it}", seen) for it in "ab"}
             return await done(job.race(name, **racers))
         if kind == "job.timeout":
-            # The clock of threads is real, so only the time of the queue ends their branches.
+            # Threads use the real clock, so give them a long time-out. Only the queue's simulated
+            # time then reaches that time-out.
             seconds = 0.05 if self.is_async and len(name) % 2 else 15
             return await done(job.timeout(name, seconds, self.branch(job, block, name, seen)))
         if kind == "sleep":
@@ -241,8 +252,11 @@ class World:
             raise ConnectionError from error
 
     @contextlib.contextmanager
-    def siblings(self, limit):
-        """Yield a function that starts one, and returns a coroutine function for its result."""
+    def concurrently(self, limit):
+        """Yield a function that starts work in a thread or asyncio task, `limit` at a time.
+
+        That function returns another function, which returns an awaitable for the work's result.
+        """
 
         async def limited(function):
             async with semaphore:
@@ -280,7 +294,7 @@ class World:
 
         errors = []
         has_ended = asyncio.Event() if self.is_async else threading.Event()
-        with self.siblings(2) as start:
+        with self.concurrently(2) as start:
             for result in [start(risk), start(undo)]:
                 await result()
         if errors:
@@ -296,7 +310,7 @@ class World:
                 await self.observe(f"{name}!", seen, self.leaf(job, "step", f"{name}!", seen))
 
         worked = []
-        with self.siblings(1) as start:
+        with self.concurrently(1) as start:
             for result in reversed([start(risk), start(undo)]):
                 await result()
 
@@ -308,7 +322,7 @@ class World:
         return call
 
     async def plan(self, job, name, seen):
-        """Run a list of steps, to which a failure adds its refund."""
+        """Run a list of steps. Each failed step appends its own refund to the list."""
         errors = []
         plan = [f"{name} {it}" for it in "ab"]
         for each in plan:
@@ -321,7 +335,7 @@ class World:
         raise_all(errors)
 
     async def tally(self, job, name, seen):
-        """Run a loop whose turns choose their step by the errors so far."""
+        """Run a loop in which the name of each step depends on the number of errors so far."""
         errors = []
         for turn in "abc":
             each = f"{name} {turn}{len(errors)}"
@@ -344,7 +358,7 @@ class World:
                 errors.append(error)
 
         errors = []
-        with self.siblings(limit) as start:
+        with self.concurrently(limit) as start:
             results = [start(lambda at=at: chain(at)) for at in (0, 1)]
             if kind == "own steps":
                 await chain(2)
@@ -377,7 +391,7 @@ class World:
         return [it in winners and (it.exception() or it.result()) for it in tasks]
 
     async def disturb(self, held):
-        """Let anything happen, before or after a call."""
+        """Maybe inject a fault. This runs before and after each call to the queue."""
         if self.is_async:
             await asyncio.sleep(self.rng.choice([0, 0, 0.001, 0.01]))
         with self.local._client.lock:
@@ -469,7 +483,7 @@ LONG_PARTS = [
     pytest.param(range(SEEDS)[at : at + 50], marks=[pytest.mark.long, pytest.mark.timeout(3600)])
     for at in range(0, SEEDS, 50)
 ]
-"""A seed mostly waits, so many processes can share them."""
+"""The seeds of the long suite, in parts. A seed mostly waits, so the parts can run in parallel."""
 
 
 @pytest.fixture(autouse=True)
@@ -482,7 +496,7 @@ def quiet(caplog):
 @pytest.mark.parametrize("is_async", [False, True], ids=["threads", "asyncio"])
 @pytest.mark.parametrize("seeds", [range(12), *LONG_PARTS], ids=lambda it: f"{it[0]}..{it[-1]}")
 @pytest.mark.parametrize("is_harmless", [False, True], ids=["any", "harmless"])
-def test_job_takes_one_way(seeds, is_async, is_harmless):
+def test_job_keeps_to_one_branch_of_its_code(seeds, is_async, is_harmless):
     assert first_fault(seeds, is_async, is_harmless) is None
 
 
@@ -530,7 +544,7 @@ def test_wait_in_the_pool_of_a_step_does_not_repeat_that_step():
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("is_async", [False, True], ids=["threads", "asyncio"])
-def test_task_that_alone_is_strict_takes_one_way_without_doubts(is_async):
+def test_strict_task_of_a_plain_queue_keeps_to_one_branch_if_its_refunds_are_evident(is_async):
     assert first_fault(range(SEEDS), is_async, is_strict_queue=False, doubts=()) is None
 
 
@@ -538,7 +552,8 @@ def test_task_that_alone_is_strict_takes_one_way_without_doubts(is_async):
 @pytest.mark.parametrize("kind", ["step", "failure", "cancellation"])
 def test_outcome_that_is_not_replayed_is_found(monkeypatch, kind):
     def without(self, task, stored, strictness):
-        # Without the ends of its races, a job could meet the same deadline for ever.
+        # Keep the records of given-up waits. Without these, a job could hit the same deadline
+        # forever.
         kept = [it for it in stored if it.kind != kind or it.is_given_up]
         init(self, task, [it._replace(is_optional=True) for it in kept], strictness)
 

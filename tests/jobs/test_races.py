@@ -117,7 +117,11 @@ def test_winner_is_stored_and_the_loser_begins_no_further_step(jobs, either):
 
 @pytest.fixture
 def linger(monkeypatch):
-    """Return a step that has its effect when the job waits for it, and a race that it loses."""
+    """Return two helpers for a loser whose step is still running when its race ends.
+
+    `step` performs a step that has its effect only once the job is waiting for it. `lose` runs a
+    function in a race that the function loses as soon as that step has begun.
+    """
 
     def are_working(losers):
         if answer := ask(losers):
@@ -167,7 +171,7 @@ def test_job_goes_on_only_after_the_running_step_of_a_loser(jobs, either, linger
     assert effects == ["book", "cancel"][: 1 if then == "return" else 2]
 
 
-def test_steps_that_a_loser_has_given_to_a_pool_belong_to_it(jobs, linger):
+def test_steps_that_a_loser_has_submitted_to_a_pool_count_as_steps_of_the_loser(jobs, linger):
     effects = []
 
     def book(job):
@@ -198,7 +202,7 @@ def test_first_signal_wins_and_the_other_one_can_still_be_awaited(jobs, local, e
     assert handle.result() == ((first, 1), 2)
 
 
-def test_failure_of_the_winner_is_that_of_the_race(jobs, either):
+def test_race_raises_the_exception_of_its_winner(jobs, either):
     card = flaky(OSError())
 
     async def task(job):
@@ -250,6 +254,6 @@ def test_coroutines_can_be_branches(jobs):
     ],
     ids=range(4),
 )
-def test_mistake_gives_a_clear_error(jobs, task, text):
+def test_wrong_use_of_race_gives_a_clear_error(jobs, task, text):
     with pytest.raises(JobFailedError, match=text):
         deploy(jobs, task).start().result()

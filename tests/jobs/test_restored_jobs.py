@@ -1,4 +1,7 @@
-"""A restored cluster starts jobs again. They must not pay twice."""
+"""A cluster that is restored from a backup starts some jobs again, with the same step keys.
+
+A payment provider that gets a step key as its idempotency key then does not charge twice.
+"""
 
 import shutil
 import time
@@ -32,7 +35,7 @@ def run_all(cluster, jobs, keys):
     return sorted(keys)
 
 
-def test_jobs_of_timers_schedules_and_steps_keep_their_keys(tmp_path, monkeypatch):
+def test_jobs_started_by_timers_schedules_and_steps_keep_their_step_keys(tmp_path, monkeypatch):
     monkeypatch.setenv("CONCOORD_KEY_FILE", str(tmp_path / "key"))
     shutil.copy(fees.__file__, tmp_path)
     clock = tmp_path / "clock"

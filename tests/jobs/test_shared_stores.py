@@ -1,4 +1,4 @@
-"""Steps of one worker that end together share a call, and fail apart."""
+"""Steps that end together on one worker share a call, but each job gets its own error."""
 
 import asyncio
 import threading
@@ -19,7 +19,7 @@ STEPS = [Step("step", STEP, b"", 0)]
 
 
 class Client:
-    """Its shared calls last until the test lets them end."""
+    """A fake client. Its calls of `store_all` block until the test sets `may_end`."""
 
     def __init__(self, error=None):
         self.calls = []
@@ -75,7 +75,7 @@ def test_job_makes_its_own_call_after_an_error(started, error, goes_on):
     assert (stores.submit("b", 1, STEPS) is not None) == goes_on
 
 
-def test_no_call_overtakes_the_shared_one_of_a_cancelled_task(started):
+def test_later_call_waits_for_the_shared_call_of_a_cancelled_task(started):
     async def run():
         lease.scheduler = LoopScheduler()
         storing = asyncio.create_task(lease.store(STEPS, []))
@@ -93,7 +93,7 @@ def test_no_call_overtakes_the_shared_one_of_a_cancelled_task(started):
     assert client.calls == [("store_all", ["a"]), ("decline", "a")]
 
 
-def test_cancelled_call_of_a_sibling_leaves_the_shared_one_alone(started):
+def test_cancelling_a_call_that_waits_for_a_shared_call_lets_the_shared_call_finish(started):
     async def run():
         lease.scheduler = LoopScheduler()
         storing = asyncio.create_task(lease.store(STEPS, []))
@@ -108,7 +108,7 @@ def test_cancelled_call_of_a_sibling_leaves_the_shared_one_alone(started):
     assert client.calls == [("store_all", ["a"])]
 
 
-def test_job_without_room_fails_alone_among_those_that_share_its_calls():
+def test_job_that_is_too_large_does_not_fail_the_jobs_that_share_its_calls():
     with Cluster(1, Jobs) as cluster, Jobs(cluster.address) as jobs:
         together = threading.Barrier(4)
 

@@ -1,6 +1,6 @@
-"""Where a refund may look like other work, a strict queue makes the failure final.
+"""Some refunds can't be told from unrelated steps. A strict queue then makes the failure final.
 
-A task that is strict only by its own option runs the step again, with a warning.
+If only the task has `strict_steps`, and not its queue, the failed step runs again with a warning.
 """
 
 # ruff: noqa: F811 - fixtures
@@ -105,13 +105,13 @@ def calling(shape, ship):
 
 
 @pytest.mark.parametrize("shape", DOUBTS)
-def test_doubt_makes_the_failure_final(jobs, shape):
+def test_refund_that_looks_like_other_work_makes_the_failure_final(jobs, shape):
     ship = flaky(OSError())
     check_final(jobs, calling(shape, ship), ship)
 
 
 @pytest.mark.parametrize("shape", DOUBTS)
-def test_warning_of_a_task_that_alone_is_strict_names_the_strict_queue(jobs, shape):
+def test_strict_task_of_a_plain_queue_gets_a_warning_that_suggests_a_strict_queue(jobs, shape):
     jobs._strict_steps = False
     ship = flaky(OSError())
     handle = deploy(jobs, calling(shape, ship), strict_steps=True).start()
@@ -145,7 +145,7 @@ def test_loop_that_collects_errors_finishes_with_retries_of_its_steps(jobs, eith
 
 @pytest.mark.parametrize("failing", ["a", "ab", "abcd"])
 @pytest.mark.parametrize("limit", ["semaphore", "pool"])
-def test_items_with_a_limit_of_several_places_are_retried(jobs, limit, failing):
+def test_items_under_a_concurrency_limit_above_one_are_retried(jobs, limit, failing):
     async def in_loop(job):
         async def one(name):
             async with semaphore:
@@ -164,8 +164,8 @@ def test_items_with_a_limit_of_several_places_are_retried(jobs, limit, failing):
     check_retried(jobs, in_loop if limit == "semaphore" else in_pool)
 
 
-@pytest.mark.parametrize("way", ["bare", "nested", "other place kept"])
-def test_semaphore_that_orders_its_users_lends_no_place(jobs, way):
+@pytest.mark.parametrize("form", ["bare", "nested", "other permit kept"])
+def test_semaphore_that_is_used_as_a_lock_lends_no_permit(jobs, form):
     async def task(job):
         async def send(name, function):
             async with semaphore:
@@ -177,10 +177,10 @@ def test_semaphore_that_orders_its_users_lends_no_place(jobs, way):
 
         async def undo():
             async with contextlib.AsyncExitStack() as stack:
-                for _ in range(1 if way == "other place kept" else 2):
+                for _ in range(1 if form == "other permit kept" else 2):
                     await (
                         semaphore.acquire()
-                        if way == "bare"
+                        if form == "bare"
                         else stack.enter_async_context(semaphore)
                     )
                 if not shipped:
@@ -190,7 +190,7 @@ def test_semaphore_that_orders_its_users_lends_no_place(jobs, way):
         shipped = []
         semaphore = asyncio.Semaphore(2)
         is_settled = asyncio.Event()
-        other = keep() if way == "other place kept" else send("also ship", also)
+        other = keep() if form == "other permit kept" else send("also ship", also)
         errors = await asyncio.gather(send("ship", ship), other, undo(), return_exceptions=True)
         raise_all([it for it in errors if it])
 
@@ -199,7 +199,7 @@ def test_semaphore_that_orders_its_users_lends_no_place(jobs, way):
     check_final(jobs, task, ship)
 
 
-def test_thread_that_takes_all_places_depends_on_their_holders(jobs):
+def test_thread_that_takes_all_permits_depends_on_their_holders(jobs):
     def task(job):
         def send(name, function):
             with semaphore:
@@ -223,16 +223,16 @@ def test_thread_that_takes_all_places_depends_on_their_holders(jobs):
     check_final(jobs, task, ship)
 
 
-@pytest.mark.parametrize("place", ["step", "race", "refund fails"])
-def test_refund_of_an_earlier_run_counts_if_the_task_raises_before_it(jobs, local, place):
+@pytest.mark.parametrize("where", ["step", "race", "refund fails"])
+def test_refund_of_an_earlier_run_counts_if_the_task_raises_before_it(jobs, local, where):
     async def order(job):
         async def undo():
             await asyncio.wait([shipping])
             if shipping.exception():
-                # A worker may be quick in one run, and slow in the next.
+                # Later runs reach the refund late, as if they were on a slower worker.
                 await asyncio.sleep(0 if is_first else 0.1)
                 with contextlib.suppress(ValueError):
-                    await job.step("refund", int, "no" if place == "refund fails" else "1")
+                    await job.step("refund", int, "no" if where == "refund fails" else "1")
             if is_first:
                 await job._run.flush()
                 job._run.lease.enter(Phase.LEFT)
@@ -246,9 +246,9 @@ def test_refund_of_an_earlier_run_counts_if_the_task_raises_before_it(jobs, loca
         await asyncio.gather(shipping, beside, undoing)
 
     async def task(job):
-        if place == "step":
+        if where == "step":
             await job.step("all", order, job)
-        elif place == "race":
+        elif where == "race":
             await job.timeout("all", 60, order, job)
         else:
             await order(job)

@@ -1,4 +1,9 @@
-"""What a rehearsal does with locks, pools and time-outs, and what it leaves alone."""
+"""How a trial replay treats locks, semaphores, thread pools and time-outs.
+
+A trial replay calls a failed task again while the failed step is *held*: the step neither returns
+nor raises. If the task still reaches a later step, that step does not depend on the failure. A held
+step *lends* its permit in a semaphore or its thread in a pool, unless the limit is 1.
+"""
 
 # ruff: noqa: F811 - fixtures
 
@@ -77,7 +82,7 @@ async def refund_behind(lock, job, ship):
 
 
 @pytest.mark.parametrize("kind", [asyncio.Lock, asyncio.Semaphore])
-def test_step_behind_a_lock_of_asyncio_depends_on_its_holder(jobs, kind):
+def test_step_that_waits_for_an_asyncio_lock_depends_on_the_holder_of_the_lock(jobs, kind):
     async def task(job):
         await refund_behind(kind(), job, ship)
 
@@ -87,7 +92,7 @@ def test_step_behind_a_lock_of_asyncio_depends_on_its_holder(jobs, kind):
 
 
 @pytest.mark.parametrize("size", [1, 2], ids=["pool", "semaphore"])
-def test_step_behind_a_lock_of_threads_depends_on_its_holder(jobs, size):
+def test_step_that_waits_for_a_limit_of_one_thread_depends_on_the_holder(jobs, size):
     def task(job):
         def send():
             with lock:
@@ -144,7 +149,7 @@ def test_task_that_outlives_a_trial_replay_still_releases_its_lock(jobs, local, 
     assert not lock.locked()
 
 
-def test_plain_threads_lend_their_places_and_give_each_back_once(jobs):
+def test_plain_threads_lend_their_permits_and_release_each_permit_once(jobs):
     def task(job):
         def risk(name):
             with semaphore:
@@ -188,12 +193,12 @@ def test_spare_thread_runs_the_initializer_of_its_pool(jobs):
 
 
 @pytest.mark.parametrize("kind", ["pool", "semaphore"])
-def test_trial_replay_waits_for_a_place_that_others_have(jobs, kind):
+def test_trial_replay_waits_for_a_permit_that_other_code_holds(jobs, kind):
     def task(job):
         def occupy():
             with semaphore:
                 is_occupied.set()
-                until(lambda: glances.call_count > 30 or job._run.is_over)
+                until(lambda: checks.call_count > 30 or job._run.is_over)
 
         def other():
             with semaphore:
@@ -215,7 +220,7 @@ def test_trial_replay_waits_for_a_place_that_others_have(jobs, kind):
     with (
         ThreadPoolExecutor(1) as shared,
         patch.object(trial_replay, "CHECK_SECONDS", 0.05),
-        patch.object(ThreadScheduler, "sleep", wraps=ThreadScheduler().sleep) as glances,
+        patch.object(ThreadScheduler, "sleep", wraps=ThreadScheduler().sleep) as checks,
     ):
         check_retried(jobs, task, patience=1)
 
@@ -229,7 +234,7 @@ def test_thread_that_begins_during_another_step_is_not_taken_for_a_part_of_it(jo
             except OSError as error:
                 errors.append(error)
 
-        def sibling():
+        def other_part():
             until(lambda: is_slow.is_set() or is_trial_replay(job) or job.attempt > 1)
             for name, function in ("ship", send), ("refund", undo):
                 in_threads(function) if in_thread in (name, "both") else function()
@@ -244,7 +249,7 @@ def test_thread_that_begins_during_another_step_is_not_taken_for_a_part_of_it(jo
 
         errors = []
         with ThreadPoolExecutor(2) as pool:
-            pending = pool.submit(sibling)
+            pending = pool.submit(other_part)
             job.step("slow", slow)
         if errors:
             raise errors[0]
@@ -354,7 +359,7 @@ async def with_stack(semaphore):
 
 
 @pytest.mark.parametrize("generate", [with_block, with_stack])
-def test_generator_that_ends_in_another_task_gives_its_place_back_once(jobs, generate):
+def test_generator_that_ends_in_another_task_releases_its_permit_once(jobs, generate):
     async def task(job):
         async def consume(name):
             generator = generate(semaphore)
@@ -379,7 +384,7 @@ def test_generator_that_ends_in_another_task_gives_its_place_back_once(jobs, gen
 
 
 @pytest.mark.parametrize("generate", [with_block, with_stack])
-def test_generator_that_was_left_is_no_second_holder_of_a_lock(jobs, generate):
+def test_abandoned_generator_does_not_count_as_a_second_holder_of_a_lock(jobs, generate):
     async def task(job):
         lock = asyncio.Semaphore()
         async for _ in generate(lock):
@@ -398,7 +403,8 @@ def refunding_after_any_error(send, seconds, **options):
                 pool.submit(send, job).result(timeout=seconds if is_trial_replay(job) else 60)
             except Exception as error:
                 errors.append(error)
-            if errors:  # in the handler, this would need no rehearsal
+            # A refund in the `except` block would be final without any trial replay.
+            if errors:
                 job.step("refund", int)
             raise_all(errors)
 
@@ -408,13 +414,13 @@ def refunding_after_any_error(send, seconds, **options):
 def test_time_out_of_a_future_waits_for_a_step_that_comes_late(jobs):
     def send(job):
         if is_trial_replay(job):
-            until(lambda: glances.call_count > 1 or job._run.is_over)
+            until(lambda: checks.call_count > 1 or job._run.is_over)
         job.step("ship", ship)
 
     ship = flaky(OSError())
     with (
         patch.object(run, "REPLAY_LAG_SECONDS", 0),
-        patch.object(futures, "wait", wraps=futures.wait) as glances,
+        patch.object(futures, "wait", wraps=futures.wait) as checks,
     ):
         check_final(jobs, refunding_after_any_error(send, 5))
 
@@ -430,7 +436,7 @@ def test_pool_that_breaks_in_a_trial_replay_makes_the_failure_final(jobs):
 
 
 @pytest.mark.parametrize("state", ["done", "dead"])
-def test_job_that_timing_leads_two_ways_gets_a_warning(jobs, local, state):
+def test_job_whose_refund_depends_on_timing_gets_a_warning(jobs, local, state):
     async def task(job):
         shipping = asyncio.ensure_future(job.step("ship", ship))
         await asyncio.wait([shipping], timeout=0.01 if is_trial_replay(job) else 60)
