@@ -164,9 +164,9 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         - `time_limit`: how long the job may stay on a worker.
         - `concurrency`: how many jobs of the task may run at once, on all workers together.
         - `per_key`: the same for its jobs with one `key`. Default 1.
-        - `strict_steps`: a failure is final once a step has begun after it, and a run that has
-          skipped a stored step begins no new one. Default: that of the proxy.
-          If that is strict, the next item of a loop makes a failure final, too.
+        - `strict_steps`: a failure is final once a step that depends on it has begun, and a run
+          that has skipped a stored step begins no new step. Default: the option of the proxy.
+          If the proxy is strict, the next item of a loop makes a failure final, too.
         """
         return self._register(Task, function, options)
 
