@@ -9,15 +9,13 @@
 
 import atexit
 import functools
-
-# `logging` locks itself for a fork. Imported here, it does so only after `_before_fork` has waited
-# for the imports of other threads, which need that lock.
-import logging  # noqa: F401
+import logging  # noqa: F401 - for its fork hooks: see the last lines
 import os
 import sys
 from typing import TYPE_CHECKING, Any
 
 from concoord import _wiring
+from concoord._base import no_fork as _no_fork  # noqa: F401 - for its fork hooks
 from concoord._concoord import __version__, before_fork, close_all, decode, encode
 
 # Only type checkers and editors follow these imports. `_wiring` loads each name at its first use.
@@ -148,7 +146,6 @@ def _close_in_children_of(util: Any) -> None:
 
 
 def _before_fork() -> None:
-    _wiring.finish_loading()
     before_fork()
     if "multiprocessing.util" in sys.modules:
         _close_in_children_of(sys.modules["multiprocessing.util"])
@@ -166,3 +163,6 @@ atexit.register(_leave_all_folders)
 # At exit, threads and listeners may still refer to proxies, so close the sessions explicitly.
 atexit.register(close_all)
 os.register_at_fork(before=_before_fork)
+# These hooks also run in reverse order. So the imports happen before `logging` takes its lock,
+# which an importing thread may need.
+os.register_at_fork(before=_wiring.load_all_before_fork)

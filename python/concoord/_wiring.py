@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import importlib
 import sys
+import threading
 from typing import TYPE_CHECKING, Any
 
 from concoord._base import hooks, old_names
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
-    from types import ModuleType
 
 _NAMES_FOR_METHODS = {
     "concoord._base.duration": ("Duration",),
@@ -76,32 +76,41 @@ HOMES = {
 SUBMODULES = ("exception", "standin")
 """A program can use these modules after a plain `import concoord`."""
 
-_requested: list[str] = []
-"""The modules whose import `load` has begun."""
+_IMPORTED_FOR_CALLS = (
+    "concoord._base.tracebacks",
+    "concoord._client.remote_existence",
+    "concoord._values.common",
+    "concoord._values.exceptions",
+    "concoord._values.instances",
+    "concoord._values.map_keys",
+    "concoord._values.zones",
+    "datetime",
+    "decimal",
+    "uuid",
+)
+"""Further modules that a call imports when it first needs them, mostly through the extension."""
 
 
 def load(name: str) -> Any:
     """Import a public name, and add it to the package. Python finds it there from then on."""
     if name in SUBMODULES:
-        return _import(f"concoord.{name}")
+        return importlib.import_module(f"concoord.{name}")
     if name not in HOMES:
         raise AttributeError(f"module 'concoord' has no attribute {name!r}")
-    value = getattr(_import(HOMES[name]), name)
+    value = getattr(importlib.import_module(HOMES[name]), name)
     return vars(sys.modules["concoord"]).setdefault(name, value)
 
 
-def finish_loading() -> None:
-    """Wait until other threads have finished their imports of this package's modules.
+def load_all_before_fork() -> None:
+    """If the process has other threads, load all names now.
 
-    A forked child has no other threads. It would wait forever for a half-imported module.
+    Otherwise another thread could be in the middle of an import at the fork. The child lacks that
+    thread, and would wait forever for the half-imported module.
     """
-    # An import waits for the thread that is importing the same module. The list can grow meanwhile.
-    for module in _requested:
+    if threading.active_count() == 1:
+        return
+    for module in (*HOMES.values(), *_IMPORTED_FOR_CALLS):
         importlib.import_module(module)
-    # The extension imports further modules, for example when it first sends a data class.
-    for module in list(sys.modules):
-        if module.startswith("concoord."):
-            importlib.import_module(module)
 
 
 def add_names_of_imported_modules() -> None:
@@ -126,12 +135,6 @@ def connect_layers() -> None:
     hooks.unguarded = _unguarded
     hooks.apart = _apart
     old_names.install()
-
-
-def _import(module: str) -> ModuleType:
-    if module not in _requested:
-        _requested.append(module)
-    return importlib.import_module(module)
 
 
 def _proxy_class(name: str) -> Any:

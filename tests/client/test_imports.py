@@ -131,6 +131,7 @@ def test_import_of_the_package_loads_no_layer() -> None:
     assert loaded_by("import concoord") == {
         "concoord._base",
         "concoord._base.hooks",
+        "concoord._base.no_fork",
         "concoord._base.old_names",
         "concoord._concoord",
         "concoord._wiring",
@@ -214,7 +215,26 @@ if os.fork():
 signal.alarm(60)
 concoord.Session
 """
-    subprocess.run([sys.executable, "-c", program], check=True, timeout=120)
+    ignore_warning = "-Wignore:This process:DeprecationWarning"  # Python's own, from 3.12 on
+    command = [sys.executable, ignore_warning, "-c", program]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_child_of_a_process_with_threads_imports_nothing_to_send_values() -> None:
+    program = """
+import collections, concoord, dataclasses, os, sys, threading
+@dataclasses.dataclass
+class Point:
+    x: int
+threading.Thread(target=threading.Event().wait, daemon=True).start()
+if os.fork():
+    sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+before = set(sys.modules)
+concoord.open, concoord.decode(concoord.encode([Point(1), collections.deque(), KeyError(1)]))
+print(*sys.modules.keys() - before)
+"""
+    assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == []
 
 
 def test_only_legacy_modules_import_legacy_modules() -> None:

@@ -9,7 +9,8 @@ import os
 import time
 from typing import TYPE_CHECKING
 
-from concoord._client.folder.locks import POLL_SECONDS, PrivateFile, no_fork, try_lock
+from concoord._base.no_fork import no_fork
+from concoord._client.folder.locks import POLL_SECONDS, PrivateFile, try_lock
 from concoord.exception import FolderError
 
 if TYPE_CHECKING:

@@ -10,8 +10,9 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from concoord._base.no_fork import no_fork
 from concoord._client.folder.console import CONSOLE, LOG, shown
-from concoord._client.folder.locks import PrivateFile, no_fork, try_lock
+from concoord._client.folder.locks import PrivateFile, try_lock
 from concoord.exception import FolderError
 
 if TYPE_CHECKING:

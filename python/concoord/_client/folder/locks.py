@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import fcntl
 import os
-import threading
 import time
 from typing import TYPE_CHECKING
+
+from concoord._base.no_fork import no_fork
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
 POLL_SECONDS = 0.005
-
-no_fork = threading.RLock()
-"""Hold this lock to keep other threads from forking, for example while opening a `PrivateFile`."""
 
 _open_files: set[PrivateFile] = set()
 
@@ -75,9 +73,6 @@ def wait_for_lock(descriptor: int, kind: int = fcntl.LOCK_EX) -> None:
 def _close_in_child() -> None:
     while _open_files:
         os.close(_open_files.pop().descriptor)
-    no_fork.release()
 
 
-os.register_at_fork(
-    before=no_fork.acquire, after_in_parent=no_fork.release, after_in_child=_close_in_child
-)
+os.register_at_fork(after_in_child=_close_in_child)

@@ -14,10 +14,11 @@ import threading
 import time
 from typing import TYPE_CHECKING, NamedTuple
 
+from concoord._base.no_fork import no_fork
 from concoord._client.folder.console import Console
 from concoord._client.folder.files import Folder
 from concoord._client.folder.launcher import PROGRAMS, REPLICA, Launcher
-from concoord._client.folder.locks import POLL_SECONDS, no_fork, try_lock, wait_for_lock
+from concoord._client.folder.locks import POLL_SECONDS, try_lock, wait_for_lock
 from concoord._concoord import Client
 from concoord.exception import CallTimeoutError, FolderError, UnreachableError
 
