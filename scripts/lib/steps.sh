@@ -10,7 +10,8 @@ selected=()
 again=scripts/test
 job=
 notes=$(mktemp -d)
-trap 'end_background; rm -rf "$notes"' EXIT
+# The `tee` of the last step may create its file again while the folder is removed.
+trap 'end_background; rm -rf "$notes" 2>/dev/null || true' EXIT
 # Some programs turn Ctrl-C into an exit code. Without this trap, the next step would then begin.
 trap 'exit 130' INT
 # A line of `failed` or `not-run` has the name of a step, a tab, and a text for the summary.
@@ -140,7 +141,7 @@ summary() {
 print_failed_tests() {
     local tests
     tests=$(sed -nE -e 's/^test (.*) \.\.\. FAILED.*/\1/p' \
-        -e 's/^(FAILED|ERROR) (.*\.py\b.*)/\2/p' "$notes/output" | cut -c -300 | sed 's/^/  /')
+        -e 's/^(FAILED|ERROR) ([^ :]+\.py.*)/\2/p' "$notes/output" | cut -c -300 | sed 's/^/  /')
     [[ -z $tests ]] || printf '\nThe tests that failed:\n%s\n' "$tests"
 }
 

@@ -64,9 +64,9 @@ def test_independent_steps_run_after_a_failure_and_the_summary_lists_all_failure
 
 def test_summary_ends_with_the_tests_that_failed():
     done = run("""
-        print_and_fail() { printf '%s\\n' "$@"; false; }
+        print_and_fail() { printf '%s\\n' "$@" >>"$notes/output"; false; }
         step rust print_and_fail 'test a::good ... ok <0.1s>' 'test a::bad ... FAILED <0.2s>'
-        step pytest print_and_fail 'ERROR a log line' 'FAILED tests/test_b.py::test_c - assert 0'
+        step pytest print_and_fail 'ERROR  log:a.py:1 text' 'FAILED tests/test_b.py::test_c - assert 0'
     """)
     assert done.stdout.endswith("failed:\n  a::bad\n  tests/test_b.py::test_c - assert 0\n")
 

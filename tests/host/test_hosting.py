@@ -257,6 +257,7 @@ c.increment()
 print("waits", flush=True)
 sys.stdin.readline()
 try:
+    print("calls", flush=True)
     c.increment()
 except KeyboardInterrupt:
     print("interrupted", flush=True)
@@ -272,8 +273,10 @@ def test_ctrl_c_ends_a_call_that_waits_for_a_quorum(cluster: Cluster) -> None:
         assert waiter.stdout.readline() == "waits\n"
         for replica in cluster.replicas:
             replica.send_signal(signal.SIGSTOP)
+            os.waitid(os.P_PID, replica.pid, os.WSTOPPED)
         waiter.stdin.write("\n")
         waiter.stdin.flush()
+        assert waiter.stdout.readline() == "calls\n"
         with pytest.raises(subprocess.TimeoutExpired):
             waiter.wait(0.3)
         with takes_less_than(1):

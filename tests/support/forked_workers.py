@@ -138,7 +138,7 @@ class Template:
         with theirs:
             command = [sys.executable, "-c", TEMPLATE]
             self._process = self._start(
-                command, env=self._environment, stdin=theirs, stdout=subprocess.DEVNULL
+                command, cwd="/", env=self._environment, stdin=theirs, stdout=subprocess.DEVNULL
             )
 
 
