@@ -43,11 +43,14 @@ ORIGINALS = attributes_of_semaphores()
 def patched():
     """Return the names of the attributes that were replaced, added or removed since the import."""
     now = attributes_of_semaphores()
-    return {it for it in now | ORIGINALS if now.get(it) is not ORIGINALS.get(it)}
+    # The first attempt to pickle a semaphore adds `__slotnames__` to its class.
+    names = (it for it in now | ORIGINALS if not it.endswith("__slotnames__"))
+    return {it for it in names if now.get(it) is not ORIGINALS.get(it)}
 
 
 @pytest.fixture(autouse=True)
 def _originals_are_back():
+    assert patched() == set(), "an earlier test has left a trial replay or one of its blocks open"
     yield
     assert patched() == set()
 

@@ -202,9 +202,12 @@ class _SharedPatches:
         self._undo()
 
     def _undo(self) -> None:
-        for patch in reversed(self._applied):
-            patch.undo()
+        applied = self._applied
+        # A stopping worker may interrupt this thread in the loop. The next user must then apply
+        # all patches again.
         self._applied = []
+        for patch in reversed(applied):
+            patch.undo()
 
 
 class _Patch:
