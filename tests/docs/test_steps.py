@@ -66,9 +66,9 @@ def test_summary_ends_with_the_tests_that_failed():
     done = run("""
         print_and_fail() { printf '%s\\n' "$@" >>"$notes/output"; false; }
         step rust print_and_fail 'test a::good ... ok <0.1s>' 'test a::bad ... FAILED <0.2s>'
-        step pytest print_and_fail 'ERROR  log:a.py:1 text' 'FAILED tests/test_b.py::test_c - assert 0'
+        step pytest print_and_fail 'ERROR  log:a.py:1 text' 'FAILED b.py::test_c - assert 0'
     """)
-    assert done.stdout.endswith("failed:\n  a::bad\n  tests/test_b.py::test_c - assert 0\n")
+    assert done.stdout.endswith("failed:\n  a::bad\n  b.py::test_c - assert 0\n")
 
 
 def test_steps_that_need_a_failed_step_are_listed_as_not_run(tmp_path):
