@@ -257,6 +257,6 @@ pub enum UpgradeError {
          then repeat the command"
     )]
     Overtaken,
-    #[error("it was only a rehearsal (--rehearse), and found no problem")]
+    #[error("it was only a rehearsal, and found no problem")]
     Rehearsed,
 }

@@ -46,7 +46,8 @@ def iterate(proxy: Any) -> Iterator[Any]:
         warning = (
             f"this loop reads the items at the indexes of {type(proxy).__name__} (0, 1, 2, ...), "
             "because the cluster did not run its __iter__ or the result was too large. The order "
-            "may differ. __iter__ needs a token with --attributes, and release 2.3 on all replicas"
+            "may differ. If the class has an __iter__, that method needs a token with "
+            "--attributes, and release 2.3 on all replicas"
         )
         show([warning])
     return _by_index(proxy)

@@ -230,7 +230,7 @@ class JobLease:
     async def _demand(self, method: str, *args: Any) -> Any:
         """Make a call that needs the lease.
 
-        A false reply means that the job is lost, so interrupt.
+        A false reply means that the job is lost. This method then raises `JobInterrupted`.
         """
         if reply := await self._call(method, *args):
             return reply

@@ -71,7 +71,7 @@ INNER = "inner"
 FAILURES_BYTES_MAX = 2 << 20
 """A job without `strict_steps` stores about this many bytes of failures.
 
-The rest is for results.
+The rest of the job's size limit is for results.
 """
 
 
@@ -83,7 +83,7 @@ class Strictness(enum.Enum):
     STRICT_TASK = enum.auto()
     """Only the task has `strict_steps`, as in release 2.2.
 
-    In doubt, a step runs again and warns.
+    In doubt, a step runs again, and the job gets a warning.
     """
     WARNING = enum.auto()
     """The task is not strict. Failures are never final, and a skipped step only gives a warning."""

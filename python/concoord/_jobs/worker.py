@@ -60,7 +60,8 @@ HAND_BACK_SECONDS = 5
 WATCH_SECONDS, LOOK_SECONDS = 0.5, 0.05
 """How often a worker asks the queue which jobs it still holds.
 
-`LOOK_SECONDS` is how often a stopping worker checks its running jobs.
+`LOOK_SECONDS` is how often a stopping worker checks its running jobs, and how long that worker
+collects ended jobs for one call to the queue.
 """
 
 
@@ -83,7 +84,7 @@ class Worker:
         self._warned: set[str | None] = set()
         """The tasks whose `per_key` has caused a warning.
 
-        None stands for the warning of an old class.
+        None stands for the warning that the stored class `Jobs` is from release 2.1.
         """
         self._threads = Threads()
         self._stores = SharedStores(self._client, lambda: len(self._running))

@@ -52,7 +52,7 @@ pub(crate) fn to_line(archives: &Archives<'_>) -> Option<String> {
             in_words(lag.as_secs())
         ),
         Some(lag) => format!(
-            "archive: {url} is on schedule, and its next upload adds the changes of the last {}",
+            "archive: {url} does not yet have the changes of the last {}",
             in_words(lag.as_secs())
         ),
     }];
