@@ -89,8 +89,8 @@ pub enum PeerMessage {
     /// digest of the hosted answers, on which some of its keys depend.
     MachineDigest((u64, u64), u64, u64),
     /// How the host of the sender is doing.
-    Pulse(Box<Pulse>),
-    /// It was sent right before the pulse with this time, but is not urgent.
+    Health(Box<HealthReport>),
+    /// It was sent right before the health report with this time, but is not urgent.
     Tracer(Duration),
     /// The next bytes of the frames that have waited for the link. The server joins them, so the core
     /// never gets this.
@@ -105,20 +105,20 @@ impl PeerMessage {
         if let Self::Consensus(envelope) = self {
             return envelope.is_urgent();
         }
-        matches!(self, Self::Pulse(_) | Self::ActiveSessions(_))
+        matches!(self, Self::Health(_) | Self::ActiveSessions(_))
     }
 }
 
 /// What each member tells each other one about its host, as often as a leader sends heartbeats.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pulse {
+pub struct HealthReport {
     /// Its local time.
     pub sent_at: Duration,
     /// The time by its own clock, milliseconds since 1970.
     pub wall_ms: u64,
-    /// The members whose pulses it gets.
+    /// The members whose health reports it gets.
     pub heard: Vec<ReplicaId>,
-    /// How far the tracers of the receiver are behind its pulses there.
+    /// How far the tracers of the receiver are behind its health reports there.
     pub backlog: Duration,
     /// Its leader, if it has contact with one.
     pub leader: Option<ReplicaId>,
@@ -129,14 +129,14 @@ pub struct Pulse {
     /// What its disk has no space for.
     pub disk_needs: Refusing,
     /// `None` if it has no worker, or that waits for a repair.
-    pub worker: Option<WorkerPulse>,
+    pub worker: Option<WorkerHealth>,
     /// The time that it uses; `None` until it has heard the clocks of a majority.
     pub agreed_ms: Option<u64>,
 }
 
 /// How the worker of a member is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WorkerPulse {
+pub struct WorkerHealth {
     /// It has run all steps up to this entry.
     pub finished: u64,
     /// How long ago the member has learned that another worker had run the next one. The time of
@@ -151,7 +151,7 @@ pub struct WorkerPulse {
     pub steps_run: u64,
 }
 
-impl WorkerPulse {
+impl WorkerHealth {
     /// A smaller lag is normal.
     pub(crate) const JITTER: Duration = Duration::from_millis(200);
 
@@ -165,12 +165,12 @@ impl WorkerPulse {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the variants describe their fields")]
 pub enum CopyMessage {
-    /// For the leader: the sender waits for the offer at this index.
+    /// For the leader: the sender waits for the summaries of the checkpoint at this index.
     Request(u64),
     /// From the leader: it answers questions about its checkpoint at this index, which has these tables.
-    Offer(u64, Summaries),
+    Shared(u64, Summaries),
     /// From the leader: it does not have that checkpoint, or no longer.
-    NoOffer(u64),
+    NotShared(u64),
     /// For the leader: the next question, or the last one again. Their numbers begin with 1.
     Question { index: u64, number: u64, question: CopyQuestion },
     /// From the leader: the answer to the question with this number.

@@ -83,7 +83,7 @@ pub struct Job {
 #[derive(Debug)]
 pub(crate) enum Task {
     /// Open this checkpoint or else the last stored one, for followers.
-    Offer(Option<PartialCheckpoint>),
+    Share(Option<PartialCheckpoint>),
     /// Answer a question of that follower.
     Answer(ReplicaId, Box<Reference>, CopyQuestion),
     /// Open the tables of this checkpoint or else the last stored one, for this replica.
@@ -102,7 +102,7 @@ pub struct FinishedJob {
 /// The result of the [`Task`] at the same position.
 #[derive(Debug)]
 pub(crate) enum TaskResult {
-    Offered(Option<Head>),
+    Shared(Option<Head>),
     Answered(ReplicaId, Reference, CopyAnswer),
     Opened(View),
     Advanced(WalkStep),
@@ -145,10 +145,10 @@ impl Job {
 impl Task {
     fn run(self, index: u64, store: &Store) -> Result<TaskResult, ReconcileError> {
         Ok(match self {
-            Self::Offer(None) => TaskResult::Offered(store.head()?),
-            Self::Offer(Some(PartialCheckpoint { tables, changes })) => {
+            Self::Share(None) => TaskResult::Shared(store.head()?),
+            Self::Share(Some(PartialCheckpoint { tables, changes })) => {
                 let view = store.preview(tables, &changes)?;
-                TaskResult::Offered(Some(Head { index, term: 0, state: Bytes::new(), view }))
+                TaskResult::Shared(Some(Head { index, term: 0, state: Bytes::new(), view }))
             }
             Self::Answer(follower, mut reference, question) => {
                 let answer = reference.answer(&question)?;

@@ -329,12 +329,12 @@ impl Replica {
             return;
         }
         let now = base.now();
-        if !matches!(message, PeerMessage::Pulse(_) | PeerMessage::Tracer(_)) {
+        if !matches!(message, PeerMessage::Health(_) | PeerMessage::Tracer(_)) {
             base.liveness.heard(from, now);
         }
         match message {
-            PeerMessage::Pulse(pulse) => base.pulses.add(from, *pulse),
-            PeerMessage::Tracer(sent_at) => base.pulses.add_tracer(from, sent_at),
+            PeerMessage::Health(report) => base.health_reports.add(from, *report),
+            PeerMessage::Tracer(sent_at) => base.health_reports.add_tracer(from, sent_at),
             PeerMessage::Piece(_) => {}
             PeerMessage::Consensus(envelope) => self.handle_envelope(from, envelope),
             PeerMessage::ReplicatedIndex(index) => {
@@ -584,7 +584,7 @@ impl Replica {
     fn tick_member(&mut self) {
         if self.base.clock.is_every(self.base.timing().heartbeat as u64) {
             for (member, _) in &self.base.view().members {
-                self.health.want_pulse(member.id);
+                self.health.want_health_report(member.id);
             }
         }
         self.requests.follow_majority(self.base.facts());
@@ -686,7 +686,7 @@ impl Replica {
             }
         }
         // They come before any vote, so that a new leader knows the clocks.
-        self.health.send_pulses(&self.copies, self.base.facts(), &mut self.actions);
+        self.health.send_health_reports(&self.copies, self.base.facts(), &mut self.actions);
         if self.base.phase() != Phase::Stopped {
             self.handle_fenced();
         }
@@ -985,7 +985,7 @@ impl Replica {
                     PeerMessage::Consensus(_)
                         | PeerMessage::Forward(_)
                         | PeerMessage::ActiveSessions(_)
-                        | PeerMessage::Pulse(_)
+                        | PeerMessage::Health(_)
                         | PeerMessage::Tracer(_)
                 )
                 | Event::Done(..)
@@ -1033,7 +1033,7 @@ impl Replica {
             return;
         }
         self.base.liveness.heard(id, self.base.now());
-        self.health.want_pulse(id);
+        self.health.want_health_report(id);
         if !self.peers.code().is_loading() {
             self.membership.peer_reached(id, self.base.facts(), &mut self.actions);
         }
@@ -1047,7 +1047,7 @@ impl Replica {
     fn peer_lost(&mut self, id: ReplicaId) {
         let base = &mut self.base;
         base.consensus.unreachable(id);
-        base.pulses.forget(id);
+        base.health_reports.forget(id);
         self.requests.take_back_reads(id);
         self.copies.peer_lost(id);
         if base.consensus.leader() == Some(id) && base.phase().has_joined() {

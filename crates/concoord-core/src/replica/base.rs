@@ -10,9 +10,9 @@ mod agreed_time;
 mod borrows;
 mod clock;
 mod facts;
+mod health_reports;
 mod liveness;
 mod phase;
-mod pulses;
 
 use std::time::Duration;
 
@@ -24,9 +24,9 @@ pub(crate) use self::actions::Actions;
 pub(crate) use self::borrows::{Capturing, Leader, Proposing};
 use self::clock::Clock;
 pub(crate) use self::facts::Facts;
+pub(crate) use self::health_reports::HealthReports;
 pub(crate) use self::liveness::Liveness;
 pub(crate) use self::phase::{Exit, Phase, RejoinReason};
-pub(crate) use self::pulses::Pulses;
 use crate::format::durable::Snapshot;
 use crate::machine::{Hosting, Machine};
 use crate::raft::{Consensus, Random, Timing};
@@ -41,7 +41,7 @@ pub(crate) struct Base {
     /// The last entry that the machine contains.
     pub(crate) applied_index: u64,
     pub(crate) liveness: Liveness,
-    pub(crate) pulses: Pulses,
+    pub(crate) health_reports: HealthReports,
 }
 
 impl Base {
@@ -67,31 +67,32 @@ impl Base {
             machine: Machine::new(hosting, view).with_history(config.keeps_history && !witness),
             applied_index: 0,
             liveness: Liveness::default(),
-            pulses: Pulses::default(),
+            health_reports: HealthReports::default(),
             config,
         }
     }
 
     pub(crate) const fn facts(&self) -> Facts<'_> {
-        let Self { config, phase, clock, consensus, machine, liveness, pulses, .. } = self;
-        Facts { config, phase: *phase, clock, consensus, machine, liveness, pulses }
+        let Self { config, phase, clock, consensus, machine, liveness, health_reports, .. } = self;
+        Facts { config, phase: *phase, clock, consensus, machine, liveness, health_reports }
     }
 
-    /// Takes the pulses that have arrived, and derives the agreed time. The clock must have advanced.
+    /// Takes the health reports that have arrived, and derives the agreed time. The clock must have advanced.
     pub(crate) fn agree_on_time(&mut self) {
         let me = self.id();
-        let has_pulses = self.facts().has_pulses();
-        let Self { clock, pulses, machine, .. } = self;
+        let has_health_reports = self.facts().has_health_reports();
+        let Self { clock, health_reports, machine, .. } = self;
         let state = machine.state();
-        pulses.turn(&state.view, clock.now());
+        health_reports.turn(&state.view, clock.now());
         // Until a cluster is established, its only voter is no majority of its founders.
         if !self.phase.has_joined() || state.view.is_provisional() {
             return;
         }
         let own = clock.own_offset_ms();
-        if has_pulses {
-            let offset_of =
-                |id| if id == me { Some(own) } else { Some(pulses.of(id)?.clock_offset_ms()) };
+        if has_health_reports {
+            let offset_of = |id| {
+                if id == me { Some(own) } else { Some(health_reports.of(id)?.clock_offset_ms()) }
+            };
             let offsets = state.view.voters().filter_map(|voter| offset_of(voter.id));
             clock.agree(offsets, state.view.voters().count(), state.time_ms);
         } else {

@@ -32,14 +32,16 @@ use concoord_protocol::quota::Refusing;
 use concoord_protocol::view::{ReplicaId, Role, View};
 use tracing::Level;
 
-pub(crate) use self::copies::{Circumstances, Copies, CopyAction, PlannedChange, Sighting, Strain};
+pub(crate) use self::copies::{
+    Copies, CopyAction, FoundDifference, LocalStatus, PlannedChange, Pressure,
+};
 pub(crate) use self::divergence::Lineage;
 use self::fitness::{DiskState, Fitness, are_all_disks_slow};
 use self::surroundings::Surroundings;
 pub(crate) use self::verdicts::Verdicts;
 use self::worker_lag::WorkerLag;
 use crate::format::entry::Command;
-use crate::peer::{HealthProblem, PeerMessage, Pulse};
+use crate::peer::{HealthProblem, HealthReport, PeerMessage};
 use crate::raft::Candidacy;
 use crate::replica::base::{Actions, Facts, Phase, RejoinReason};
 use crate::replica::events::{Action, NamedStep};
@@ -70,7 +72,7 @@ const BACKLOG_BEFORE_REPAIR_BYTES_MAX: usize = 8 * UNFINISHED_BYTES_MAX;
 
 #[derive(Default)]
 pub(crate) struct Health {
-    last_report: Option<Report>,
+    last_report: Option<ProblemReport>,
     /// Writes that the disk has not confirmed.
     unpersisted: Backlog,
     /// The checkpoint that the store is writing, if calls wait for it.
@@ -84,8 +86,8 @@ pub(crate) struct Health {
     surroundings: Surroundings,
     /// What the disk has no space for.
     disk_needs: OwnNeeds,
-    /// The members that get a pulse in the next turn. Only a turn knows the time.
-    pulses_due: Vec<ReplicaId>,
+    /// The members that get a health report in the next turn. Only a turn knows the time.
+    health_reports_due: Vec<ReplicaId>,
     rate: CallRate,
     reported: ReportedProblems,
     /// Whether [`Action::Serving`] was returned.
@@ -96,7 +98,7 @@ pub(crate) struct Health {
 
 /// A problem that this replica has reported.
 #[derive(Clone, Copy)]
-struct Report {
+struct ProblemReport {
     kind: HealthProblem,
     at: Duration,
     as_leader: bool,
@@ -196,8 +198,9 @@ impl Health {
         actions: &mut Actions,
     ) {
         self.disk_needs = disk_needs;
-        let is_healthy =
-            |id| facts.pulses.of(id).is_some() && self.reported.of(id, facts.now()).is_none();
+        let is_healthy = |id| {
+            facts.health_reports.of(id).is_some() && self.reported.of(id, facts.now()).is_none()
+        };
         let has_healthy_voter = facts.other_voters_with_objects().any(is_healthy);
         self.fitness.measure(self.disk_state(facts.now()), has_healthy_voter, facts);
         self.surroundings.measure(facts, actions);
@@ -228,33 +231,38 @@ impl Health {
         self.fitness.set_reading(read);
     }
 
-    pub(crate) fn want_pulse(&mut self, to: ReplicaId) {
-        self.pulses_due.push(to);
+    pub(crate) fn want_health_report(&mut self, to: ReplicaId) {
+        self.health_reports_due.push(to);
     }
 
     /// Tells the members that are due how this host is doing.
-    pub(crate) fn send_pulses(&mut self, copies: &Copies, facts: Facts<'_>, actions: &mut Actions) {
-        let may_send = facts.has_pulses() && facts.phase.has_joined();
-        while let Some(to) = self.pulses_due.pop() {
+    pub(crate) fn send_health_reports(
+        &mut self,
+        copies: &Copies,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
+        let may_send = facts.has_health_reports() && facts.phase.has_joined();
+        while let Some(to) = self.health_reports_due.pop() {
             if may_send && to != facts.id() && facts.view().member(to).is_some() {
                 actions.send(to, PeerMessage::Tracer(facts.now()));
-                actions.send(to, PeerMessage::Pulse(self.pulse(to, copies, facts).into()));
+                actions.send(to, PeerMessage::Health(self.health_report(to, copies, facts).into()));
             }
         }
     }
 
-    fn pulse(&self, to: ReplicaId, copies: &Copies, facts: Facts<'_>) -> Pulse {
+    fn health_report(&self, to: ReplicaId, copies: &Copies, facts: Facts<'_>) -> HealthReport {
         let has_worker = !facts.is_witness() && !self.lacks_worker() && !copies.is_repairing();
-        Pulse {
+        HealthReport {
             sent_at: facts.now(),
             wall_ms: facts.clock.own_ms(),
-            heard: facts.pulses.iter().map(|(id, _)| id).collect(),
-            backlog: facts.pulses.of(to).map_or(Duration::ZERO, |heard| heard.backlog),
+            heard: facts.health_reports.iter().map(|(id, _)| id).collect(),
+            backlog: facts.health_reports.of(to).map_or(Duration::ZERO, |heard| heard.backlog),
             leader: if facts.has_serving_leader() { facts.serving_leader() } else { None },
             committed: facts.consensus.commit_index(),
             write_time: self.fitness.write_time(self.disk_state(facts.now())),
             disk_needs: self.disk_needs.expected,
-            worker: if has_worker { Some(self.fitness.worker_pulse(facts)) } else { None },
+            worker: if has_worker { Some(self.fitness.worker_health(facts)) } else { None },
             agreed_ms: facts.clock.agreed_host_ms(),
         }
     }
@@ -279,9 +287,9 @@ impl Health {
     /// Returns how this replica should take part in an election.
     pub(crate) fn candidacy(&self, facts: Facts<'_>) -> Candidacy {
         let own = self.fitness.write_time(self.disk_state(facts.now())).unwrap_or_default();
-        let heard = facts.view().voters().filter_map(|voter| facts.pulses.of(voter.id));
+        let heard = facts.view().voters().filter_map(|voter| facts.health_reports.of(voter.id));
         let mut write_times: Vec<_> =
-            heard.map(|heard| heard.pulse.write_time.unwrap_or_default()).collect();
+            heard.map(|heard| heard.report.write_time.unwrap_or_default()).collect();
         write_times.sort_unstable();
         // A candidate needs its own disk, and the fastest others that make a quorum with it.
         let needed = write_times.into_iter().take(facts.view().voters().count() / 2);
@@ -294,10 +302,10 @@ impl Health {
 
     /// Whether another follower should rather be elected if the leader fails.
     fn has_fitter_follower(&self, facts: Facts<'_>) -> bool {
-        let Some(Report { kind, .. }) = self.last_report else { return false };
+        let Some(ProblemReport { kind, .. }) = self.last_report else { return false };
         facts.other_voters_with_objects().any(|id| {
             Some(id) != facts.consensus.leader()
-                && facts.pulses.of(id).is_some()
+                && facts.health_reports.of(id).is_some()
                 && is_healthier(self.reported.of(id, facts.now()), kind)
         })
     }
@@ -342,7 +350,7 @@ impl Health {
 
     /// Returns the worst problem of this replica, if it has one.
     fn problem(&self, copies: &Copies, facts: Facts<'_>) -> Option<Problem> {
-        // A learner offers its copy only while the leader reports that it has no worker.
+        // A learner shares its copy only while the leader reports that it has no worker.
         let needs_learner = facts.is_serving_leader() && self.is_worker_stuck();
         if !needs_learner && let Some(problem) = copies.problem() {
             return Some(problem);
@@ -405,20 +413,23 @@ impl Health {
         }
         let logged_at = logged_at.unwrap_or(now);
         let last_index = facts.consensus.last_index();
-        self.last_report = Some(Report { kind, at: now, as_leader: leads, last_index, logged_at });
+        self.last_report =
+            Some(ProblemReport { kind, at: now, as_leader: leads, last_index, logged_at });
         // Disks that are all slow exceed their limit at different moments.
         let is_common =
             matches!(problem, Problem::SlowDisk(taken) if are_all_disks_slow(taken, facts));
         // If each commit needs this disk anyway, a handover would only pause the calls again.
         let is_needed = matches!(problem, Problem::Unfit(HostFault::SlowDisk(_)))
-            && !facts.view().has_quorum(|id| id != facts.id() && facts.pulses.of(id).is_some());
-        // A learner would close its offer if the role moved.
-        let needs_offer = copies.is_repairing() && !copies.is_replacing_state();
+            && !facts
+                .view()
+                .has_quorum(|id| id != facts.id() && facts.health_reports.of(id).is_some());
+        // A learner would stop sharing its copy if the role moved.
+        let needs_learner = copies.is_repairing() && !copies.is_replacing_state();
         // `Copies` decides whether a diverged leader stays one.
         if leads
             && !is_needed
             && kind != HealthProblem::NeedsRepair
-            && !needs_offer
+            && !needs_learner
             && !is_common
             && has_healthier_voter(kind, &self.reported, facts)
         {
@@ -538,7 +549,7 @@ impl Health {
         }
         let others = facts.view().voters().filter(|voter| voter.id != facts.id());
         // The entry may be on its way over a slow link.
-        if facts.view().voters().any(|voter| facts.pulses.is_congested(voter.id)) {
+        if facts.view().voters().any(|voter| facts.health_reports.is_congested(voter.id)) {
             return None;
         }
         let lacking: Vec<Address> = others
@@ -678,7 +689,7 @@ pub(crate) fn is_worker_full(verdicts: &Verdicts, copies: &Copies, facts: Facts<
     if waits_for_entry && !copies.is_repairing() {
         return false;
     }
-    if copies.is_last_offer_partial() {
+    if copies.is_source_partial() {
         false
     } else if copies.awaits_comparison() {
         bytes > BACKLOG_BEFORE_REPAIR_BYTES_MAX
@@ -690,14 +701,14 @@ pub(crate) fn is_worker_full(verdicts: &Verdicts, copies: &Copies, facts: Facts<
 }
 
 /// Returns how much the steps weigh that wait for the worker. The log on disk may be `is_log_growing`.
-pub(crate) const fn strain(is_log_growing: bool, facts: Facts<'_>) -> Strain {
+pub(crate) const fn pressure(is_log_growing: bool, facts: Facts<'_>) -> Pressure {
     let bytes = facts.machine.steps().bytes();
     if bytes > UNFINISHED_BYTES_MAX / 2 * 3 {
-        Strain::Critical
+        Pressure::Critical
     } else if bytes > UNFINISHED_BYTES_MAX / 2 || is_log_growing {
-        Strain::High
+        Pressure::High
     } else {
-        Strain::Low
+        Pressure::Low
     }
 }
 
@@ -725,8 +736,9 @@ fn why_no_leader(facts: Facts<'_>) -> NotReady {
 
 /// Returns the leader that other members have, although it and this replica don't both hear each other.
 fn leader_of_others(facts: Facts<'_>) -> Option<Address> {
-    let mut leaders = facts.pulses.iter().filter_map(|(_, heard)| heard.pulse.leader);
-    let is_linked = |id| facts.pulses.of(id).is_some_and(|it| it.pulse.heard.contains(&facts.id()));
+    let mut leaders = facts.health_reports.iter().filter_map(|(_, heard)| heard.report.leader);
+    let is_linked =
+        |id| facts.health_reports.of(id).is_some_and(|it| it.report.heard.contains(&facts.id()));
     let leader = leaders.find(|id| *id != facts.id() && !is_linked(*id))?;
     Some(facts.view().member(leader)?.address.clone())
 }

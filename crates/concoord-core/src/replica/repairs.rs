@@ -7,7 +7,7 @@ use concoord_protocol::quota::Refusing;
 use concoord_store::{Checkpoint, StoreError};
 
 use super::Replica;
-use super::health::{Circumstances, CopyAction, PlannedChange, Sighting, strain};
+use super::health::{CopyAction, FoundDifference, LocalStatus, PlannedChange, pressure};
 use crate::machine::SkippedStep;
 use crate::raft::Committed;
 use crate::reconcile::FinishedJob;
@@ -19,9 +19,9 @@ impl Replica {
     pub(super) fn advance_copies(&mut self) {
         while self.base.phase().has_joined() {
             let Self { base, actions, snapshots, health, copies, .. } = self;
-            let circumstances = Circumstances {
+            let status = LocalStatus {
                 reported: health.reported(),
-                strain: strain(snapshots.disks().is_own_log_growing(), base.facts()),
+                pressure: pressure(snapshots.disks().is_own_log_growing(), base.facts()),
                 is_worker_stuck: health.is_worker_stuck(),
                 stored_index: snapshots.stored_index(),
                 unstored_index: snapshots.unstored_index(),
@@ -29,7 +29,7 @@ impl Replica {
                 cannot_save: snapshots.failure().is_some(),
                 is_writing: snapshots.is_writing(),
             };
-            let Some(action) = copies.next(circumstances, base.facts(), actions) else { break };
+            let Some(action) = copies.next(status, base.facts(), actions) else { break };
             self.perform_for_copies(action);
         }
         self.base.consensus.set_pace(self.copies.pace());
@@ -90,17 +90,17 @@ impl Replica {
     }
 
     pub(super) fn handle_changed_answer(&mut self, step: NamedStep) {
-        let sighting = Sighting::of_call(DifferenceKind::RepeatedAnswer, step);
+        let found = FoundDifference::of_call(DifferenceKind::RepeatedAnswer, step);
         // The answer of a worker that a repair has replaced says nothing about the new state.
         if self.copies.is_replacing_state() || self.base.phase() != Phase::Joined {
             return;
         }
-        self.copies.diverge(sighting, self.base.facts(), &mut self.actions);
+        self.copies.diverge(found, self.base.facts(), &mut self.actions);
     }
 
     pub(super) fn report_skip_during_silence(&mut self, step: NamedStep) {
-        let sighting = Sighting::of_call(DifferenceKind::SkipDuringSilence, step);
-        self.copies.report(sighting, self.base.facts(), &mut self.actions);
+        let found = FoundDifference::of_call(DifferenceKind::SkipDuringSilence, step);
+        self.copies.report(found, self.base.facts(), &mut self.actions);
     }
 
     /// Acts if a step has run here that the log makes all replicas skip. The others have the right state.
@@ -111,7 +111,7 @@ impl Replica {
         if !self.base.facts().has_repairs() {
             return self.rejoin(RejoinReason::RanSkippedCall);
         }
-        let sighting = Sighting::of_method(DifferenceKind::RanSkippedCall, index, method);
-        self.copies.diverge(sighting, self.base.facts(), &mut self.actions);
+        let found = FoundDifference::of_method(DifferenceKind::RanSkippedCall, index, method);
+        self.copies.diverge(found, self.base.facts(), &mut self.actions);
     }
 }

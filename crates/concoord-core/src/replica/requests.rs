@@ -416,7 +416,8 @@ impl Requests {
         // Overdue calls go to the front, since they are older than those in the queue. The end of a
         // session must not overtake its calls.
         // On a congested link they are not lost, and copies would delay them further.
-        let is_congested = facts.serving_leader().is_some_and(|it| facts.pulses.is_congested(it));
+        let is_congested =
+            facts.serving_leader().is_some_and(|it| facts.health_reports.is_congested(it));
         let overdue = if is_congested { Vec::new() } else { self.pending.overdue(facts.now()) };
         let is_call = |command: &Arc<Command>| command.call().is_some();
         let (calls, others): (Vec<_>, Vec<_>) = overdue.into_iter().partition(is_call);

@@ -6,7 +6,7 @@ use concoord_protocol::address::Address;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, ReplicaId, View};
 
-use super::{Clock, Liveness, Phase, Pulses};
+use super::{Clock, HealthReports, Liveness, Phase};
 use crate::machine::Machine;
 use crate::raft::Consensus;
 use crate::replica::events::Config;
@@ -21,7 +21,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) consensus: &'a Consensus,
     pub(crate) machine: &'a Machine,
     pub(crate) liveness: &'a Liveness,
-    pub(crate) pulses: &'a Pulses,
+    pub(crate) health_reports: &'a HealthReports,
 }
 
 impl<'a> Facts<'a> {
@@ -61,9 +61,9 @@ impl<'a> Facts<'a> {
         self.view().version >= Version::V4
     }
 
-    /// Whether the members send each other pulses. Otherwise each trusts its own clock, and has fixed limits
+    /// Whether the members send each other health reports. Otherwise each trusts its own clock, and has fixed limits
     /// for its worker and its disk.
-    pub(crate) fn has_pulses(&self) -> bool {
+    pub(crate) fn has_health_reports(&self) -> bool {
         self.view().version >= Version::V4
     }
 

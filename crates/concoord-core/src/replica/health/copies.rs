@@ -10,14 +10,15 @@
 //!
 //! ```text
 //!  log ──── Compare ─────────▶ all: a checkpoint that no store merges with the next one
-//!  leader ─ Offer ───────────▶ follower     the summaries of its tables there
+//!  leader ─ Shared ──────────▶ follower     the summaries of its tables there
 //!  leader ◀─ Question, Answer ▶ follower    hashes, outlines, records: see `crate::reconcile`
 //!  leader ◀─ End ───────────── follower
 //! ```
 //!
-//! 1. The leader proposes [`Command::Compare`] at intervals, while there are new steps. It keeps a view
-//!    of its store at this checkpoint for a while (`offers`).
-//! 2. Each follower compares its own store at that checkpoint with the offer (`visit`). Between such
+//! 1. The leader proposes [`Command::Compare`] at intervals, while there are new steps. It then *shares* this
+//!    checkpoint: it keeps a view of its store there for a while, and answers questions about the view
+//!    (`shared_checkpoints`).
+//! 2. Each follower compares its own store at that checkpoint with the leader's (`reconciliation`). Between such
 //!    comparisons, `divergence` compares the answers four times a second.
 //! 3. A follower *needs a repair* if its copy has diverged, if its worker is far behind the leader's, or
 //!    if no worker can reach its state. It proposes a comparison itself, and applies no entry after
@@ -35,7 +36,7 @@
 //!
 //! - Nothing here changes the members or the log.
 //! - The leader's copy wins, since clients have its answers. A leader that knows that it has diverged
-//!   offers nothing. It hands over to a voter without a problem, or else to a patched one. If there is
+//!   shares nothing. It hands over to a voter without a problem, or else to a patched one. If there is
 //!   none, its copy counts. A learner stands in if no voter has a worker (`source`).
 //! - A follower that has diverged, or is being repaired, serves no client.
 //! - A repair replaces the state at an index by another state at the same index. So the follower keeps
@@ -46,7 +47,8 @@
 //!
 //! - The leader changes or falls silent: the follower gives up, and continues with its own copy.
 //! - A message is lost: the follower repeats its request or its question.
-//! - The leader's checkpoint crashes its worker: there is no offer. The follower tries again, at growing intervals.
+//! - The leader's checkpoint crashes its worker: the leader shares nothing. The follower tries again, at
+//!   growing intervals.
 //! - The leader's store is damaged: it finds that before it has sent all of the table, and copies the
 //!   state of the others. The follower has written nothing.
 //! - The log grows by more than a follower may keep in memory before its repair ends: only then does it
@@ -57,9 +59,9 @@
 mod differences;
 mod follower;
 mod handover;
-mod offers;
+mod reconciliation;
+mod shared_checkpoints;
 mod source;
-mod visit;
 
 use std::time::Duration;
 
@@ -71,13 +73,13 @@ use concoord_store::{Changes, Checkpoint, NamedChanges, StoreError};
 use tracing::Level;
 
 use self::differences::Differences;
-pub(crate) use self::differences::Sighting;
+pub(crate) use self::differences::FoundDifference;
 use self::follower::Follower;
-pub(crate) use self::follower::Strain;
+pub(crate) use self::follower::Pressure;
 use self::handover::Handover;
 pub(crate) use self::handover::PlannedChange;
-use self::offers::Offers;
-use self::visit::VisitEnd;
+use self::reconciliation::StageEnd;
+use self::shared_checkpoints::SharedCheckpoints;
 use super::divergence::Divergence;
 use crate::format::durable::Snapshot;
 use crate::format::entry::Command;
@@ -90,7 +92,7 @@ use crate::replica::readiness::{Problem, ReportedProblems};
 #[derive(Default)]
 pub(crate) struct Copies {
     divergence: Divergence,
-    offers: Offers,
+    shared: SharedCheckpoints,
     follower: Follower,
     handover: Handover,
     differences: Differences,
@@ -121,9 +123,9 @@ pub(crate) enum CopyAction {
 
 /// What the other components know of the worker and the store.
 #[derive(Clone, Copy)]
-pub(crate) struct Circumstances<'a> {
+pub(crate) struct LocalStatus<'a> {
     pub(crate) reported: &'a ReportedProblems,
-    pub(crate) strain: Strain,
+    pub(crate) pressure: Pressure,
     /// Whether no worker can reach the present state.
     pub(crate) is_worker_stuck: bool,
     /// The index of the checkpoint in the store.
@@ -165,9 +167,9 @@ impl Copies {
         self.follower.awaits_comparison()
     }
 
-    /// Whether the last offer of a leader was a partial checkpoint.
-    pub(crate) const fn is_last_offer_partial(&self) -> bool {
-        self.follower.is_last_offer_partial()
+    /// Whether the last checkpoint that a leader has shared was partial.
+    pub(crate) const fn is_source_partial(&self) -> bool {
+        self.follower.is_source_partial()
     }
 
     /// Whether a repair can no longer be given up.
@@ -211,7 +213,7 @@ impl Copies {
         actions: &mut Actions,
     ) {
         self.handover.comparison_applied(index, facts);
-        self.offers.comparison_applied(index, reported, facts);
+        self.shared.comparison_applied(index, reported, facts);
         self.follower.comparison_applied((index, term), facts, actions);
     }
 
@@ -224,8 +226,8 @@ impl Copies {
         written: impl FnOnce() -> WrittenKeys,
         actions: &mut Actions,
     ) {
-        if self.offers.awaits(index) {
-            self.offers.open_view(index, partial, actions);
+        if self.shared.awaits(index) {
+            self.shared.open_view(index, partial, actions);
         } else {
             self.follower.handle_checkpoint(index, partial, written, actions);
         }
@@ -239,12 +241,12 @@ impl Copies {
 
     pub(crate) fn set_members(&mut self, view: &View, me: ReplicaId, actions: &mut Actions) {
         self.divergence.set_members(view, me, actions);
-        self.offers.set_members(view);
+        self.shared.set_members(view);
     }
 
     /// A stream to or from that peer broke. It may have restarted.
     pub(crate) fn peer_lost(&mut self, id: ReplicaId) {
-        self.offers.peer_lost(id);
+        self.shared.peer_lost(id);
         self.handover.peer_lost(id);
     }
 
@@ -255,16 +257,26 @@ impl Copies {
     }
 
     /// Records a difference that shows that the copy of this replica is not what clients have seen.
-    pub(crate) fn diverge(&mut self, sighting: Sighting, facts: Facts<'_>, actions: &mut Actions) {
+    pub(crate) fn diverge(
+        &mut self,
+        found: FoundDifference,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
         if facts.has_repairs() {
-            self.divergence.set_diverged(sighting.index, &sighting.class);
+            self.divergence.set_diverged(found.index, &found.class);
         }
-        self.report(sighting, facts, actions);
+        self.report(found, facts, actions);
     }
 
     /// Logs a difference, and tells the other members.
-    pub(crate) fn report(&mut self, sighting: Sighting, facts: Facts<'_>, actions: &mut Actions) {
-        self.differences.report(sighting, facts, actions);
+    pub(crate) fn report(
+        &mut self,
+        found: FoundDifference,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
+        self.differences.report(found, facts, actions);
     }
 
     pub(crate) fn handle(
@@ -277,22 +289,22 @@ impl Copies {
         if facts.view().member(from).is_none() {
             return;
         }
-        let Self { offers, follower, differences, .. } = self;
+        let Self { shared, follower, differences, .. } = self;
         match message {
-            CopyMessage::Request(index) => offers.handle_request(from, index, facts.now(), actions),
+            CopyMessage::Request(index) => shared.handle_request(from, index, facts.now(), actions),
             CopyMessage::Question { index, number, question } => {
-                offers.handle_question(from, (index, number), question, facts.now(), actions);
+                shared.handle_question(from, (index, number), question, facts.now(), actions);
             }
-            CopyMessage::End { index, is_equal } => offers.handle_end(from, index, is_equal),
-            CopyMessage::Offer(index, summaries) => {
-                follower.handle_offer(from, index, summaries, facts.now());
+            CopyMessage::End { index, is_equal } => shared.handle_end(from, index, is_equal),
+            CopyMessage::Shared(index, summaries) => {
+                follower.handle_shared(from, index, summaries, facts.now());
             }
-            CopyMessage::NoOffer(index) => follower.handle_refusal(from, index, facts, actions),
+            CopyMessage::NotShared(index) => follower.handle_refusal(from, index, facts, actions),
             CopyMessage::Answer { index, number, answer } => {
                 follower.handle_answer(from, (index, number), answer, actions);
             }
             CopyMessage::Found(difference) => {
-                offers.handle_difference(from);
+                shared.handle_difference(from);
                 differences.add(*difference, facts);
             }
         }
@@ -306,12 +318,12 @@ impl Copies {
         actions: &mut Actions,
     ) -> Option<CopyAction> {
         let end = match result.map(|result| *result) {
-            Ok(TaskResult::Offered(head)) => {
-                self.offers.handle_view(index, head, facts, actions);
+            Ok(TaskResult::Shared(head)) => {
+                self.shared.handle_view(index, head, facts, actions);
                 return None;
             }
             Ok(TaskResult::Answered(follower, reference, answer)) => {
-                self.offers.handle_answer(follower, index, reference, answer, actions);
+                self.shared.handle_answer(follower, index, reference, answer, actions);
                 return None;
             }
             Ok(TaskResult::Opened(view)) => self.follower.handle_view(index, view, actions)?,
@@ -321,21 +333,22 @@ impl Copies {
             Err(error) => return self.handle_failed_job(index, error, facts, actions),
         };
         match end {
-            VisitEnd::Compared(different) => {
+            StageEnd::Compared(different) => {
                 for record in different {
-                    self.diverge(Sighting::of_contents(index, record, facts), facts, actions);
+                    let found = FoundDifference::of_contents(index, record, facts);
+                    self.diverge(found, facts, actions);
                 }
                 None
             }
-            VisitEnd::Patched(checkpoint) => Some(CopyAction::Write(checkpoint)),
-            VisitEnd::PatchedPartly(changes) => {
+            StageEnd::Patched(checkpoint) => Some(CopyAction::Write(checkpoint)),
+            StageEnd::PatchedPartly(changes) => {
                 // Each replica has its own list of the types in a table.
                 let has_changes =
                     changes.0.values().flat_map(Changes::iter).any(|(key, _)| key != TYPES_KEY);
                 self.follower.end_partial_repair(has_changes, facts, actions);
                 if has_changes { Some(CopyAction::Patch(changes)) } else { None }
             }
-            VisitEnd::Written(snapshot) => {
+            StageEnd::Written(snapshot) => {
                 self.follower.end_repair(facts, actions);
                 Some(CopyAction::Load(snapshot))
             }
@@ -362,19 +375,19 @@ impl Copies {
     /// Returns the next thing to do. Call it in each turn until it returns `None`.
     pub(crate) fn next(
         &mut self,
-        circumstances: Circumstances<'_>,
+        status: LocalStatus<'_>,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Option<CopyAction> {
         if let Some(first) = self.divergence.take_first_call() {
             self.differences.share(
-                Sighting::of_call(DifferenceKind::Answer, first),
+                FoundDifference::of_call(DifferenceKind::Answer, first),
                 facts,
                 actions,
             );
         }
         self.differences.forget_old(facts);
-        if let Some(action) = self.settle_leadership(circumstances, facts, actions) {
+        if let Some(action) = self.settle_leadership(status, facts, actions) {
             return Some(action);
         }
         let must_stop = self.divergence.has_diverged() || self.is_repairing();
@@ -383,28 +396,28 @@ impl Copies {
             return Some(CopyAction::StopServing);
         }
         let is_sound = !must_stop && !matches!(facts.phase, Phase::Leaving { rejoin: Some(_) });
-        let is_offer_due = self.offers.turn(is_sound, circumstances, facts, actions);
-        let is_visit_due = self.follower.turn(&self.divergence, circumstances, facts, actions);
-        if is_offer_due || is_visit_due || self.handover.take_proposal_due() {
+        let is_due_as_source = self.shared.turn(is_sound, status, facts, actions);
+        let is_due_as_follower = self.follower.turn(&self.divergence, status, facts, actions);
+        if is_due_as_source || is_due_as_follower || self.handover.take_proposal_due() {
             return Some(CopyAction::Propose(Command::Compare));
         }
-        let is_visiting = self.follower.is_visiting();
-        let plan = self.handover.take_due(&self.offers, is_visiting, circumstances, facts)?;
+        let is_reconciling = self.follower.is_reconciling();
+        let plan = self.handover.take_due(&self.shared, is_reconciling, status, facts)?;
         Some(CopyAction::CarryOut(plan))
     }
 
     /// Decides whose copy wins if this replica leads although it has diverged.
     fn settle_leadership(
         &mut self,
-        Circumstances { reported, cannot_save, .. }: Circumstances<'_>,
+        LocalStatus { reported, cannot_save, .. }: LocalStatus<'_>,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Option<CopyAction> {
-        let is_doubtful = facts.has_repairs()
+        let leads_diverged = facts.has_repairs()
             && self.divergence.has_diverged()
             && facts.is_established_serving_leader();
-        if !is_doubtful {
-            self.handover.end_doubt();
+        if !leads_diverged {
+            self.handover.end_diverged_leadership();
             return None;
         }
         let has_sound_copy = |id: &ReplicaId| {
@@ -419,18 +432,18 @@ impl Copies {
                 let problem = reported.of(*id, facts.now());
                 facts.heard_within(*id, 2 * facts.config.heartbeat) && !has_no_usable_copy(problem)
             };
-            patched = self.offers.last_equal(facts.other_voters_with_objects().filter(is_able));
+            patched = self.shared.last_equal(facts.other_voters_with_objects().filter(is_able));
         }
-        match self.handover.doubt(sound.into_iter().chain(patched), facts) {
-            handover::Doubt::Wait => None,
-            handover::Doubt::HandOver => {
+        match self.handover.lead_diverged(sound.into_iter().chain(patched), facts) {
+            handover::DivergedLeaderAction::Wait => None,
+            handover::DivergedLeaderAction::HandOver => {
                 let Some(patched) = patched else { return Some(CopyAction::HandOver) };
                 // It would otherwise take this replica for a sound one, and hand the role back.
                 actions.send(patched, PeerMessage::Unhealthy(HealthProblem::NeedsRepair));
                 Some(CopyAction::CarryOut(PlannedChange::Lead(patched)))
             }
-            handover::Doubt::Keep => {
-                self.offers.forget_equal();
+            handover::DivergedLeaderAction::Keep => {
+                self.shared.forget_equal();
                 let problem = self.divergence.forget()?;
                 let text = format!(
                     "{problem}, but no other voter has a better copy: this one counts from now on, \

@@ -24,7 +24,7 @@ use concoord_protocol::call::CallId;
 use concoord_protocol::host::HostFault;
 use concoord_protocol::quota::Refusing;
 
-use crate::peer::{Pulse, WorkerPulse};
+use crate::peer::{HealthReport, WorkerHealth};
 use crate::replica::base::Facts;
 
 /// A worker or log has a fault if it is so far behind.
@@ -254,22 +254,22 @@ impl Fitness {
         let finished = facts.machine.steps().finished(applied);
         let best = workers(facts).map(|worker| worker.finished).max().unwrap_or(0);
         self.steps.update(finished, best.min(applied), now);
-        // The first pulse may come from one that is behind, too.
-        let is_heard = |id| id == facts.id() || facts.pulses.of(id).is_some();
+        // The first health report may come from one that is behind, too.
+        let is_heard = |id| id == facts.id() || facts.health_reports.of(id).is_some();
         let hears_leader = facts.serving_leader().is_some_and(is_heard);
         if !self.has_caught_up && hears_leader && finished + NEAR_ENTRIES >= best {
             self.has_caught_up = true;
             self.load = Load::default();
             self.fault.take_if(|(fault, _)| matches!(fault, HostFault::WorkerBehind(_)));
         }
-        if self.steps.behind(now) < WorkerPulse::JITTER {
+        if self.steps.behind(now) < WorkerHealth::JITTER {
             self.excused = Duration::ZERO;
         } else if self.reading.is_some() {
             self.excused += 2 * passed;
         } else {
             self.excused = self.excused.saturating_sub(passed);
         }
-        let committed = voters(facts).map(|pulse| pulse.committed).max().unwrap_or(0);
+        let committed = voters(facts).map(|report| report.committed).max().unwrap_or(0);
         self.log.update(facts.consensus.commit_index(), committed, now);
         if self.log_behind(now) >= BEHIND {
             self.has_caught_up = false;
@@ -343,12 +343,12 @@ impl Fitness {
             .or(present)
     }
 
-    pub(super) fn worker_pulse(&self, facts: Facts<'_>) -> WorkerPulse {
+    pub(super) fn worker_health(&self, facts: Facts<'_>) -> WorkerHealth {
         // A worker that waits for entries is idle, but not fast.
         let behind = self.steps.behind(facts.now()).max(self.log_behind(facts.now()));
-        let is_level = behind < WorkerPulse::JITTER;
+        let is_level = behind < WorkerHealth::JITTER;
         let load_percent = (100.0 * self.load.highest()).ceil() as u16;
-        WorkerPulse {
+        WorkerHealth {
             finished: facts.machine.steps().finished(facts.consensus.applied_index()),
             behind: self.worker_behind(),
             load_percent: if is_level { Some(load_percent) } else { None },
@@ -359,32 +359,33 @@ impl Fitness {
 }
 
 pub(super) fn has_disk_with_room(facts: Facts<'_>) -> bool {
-    voters(facts).any(|pulse| pulse.disk_needs == Refusing::Nothing)
+    voters(facts).any(|report| report.disk_needs == Refusing::Nothing)
 }
 
 /// Whether another voter is known to take much less than this time for each write.
 fn has_faster_disk(taken: Duration, facts: Facts<'_>) -> bool {
-    voters(facts).filter_map(|pulse| pulse.write_time).any(|time| is_much_faster(time, taken))
+    voters(facts).filter_map(|report| report.write_time).any(|time| is_much_faster(time, taken))
 }
 
 /// Whether all other voters are known to take about this time for a write, or longer.
 pub(super) fn are_all_disks_slow(taken: Duration, facts: Facts<'_>) -> bool {
-    let is_slow = |pulse: &Pulse| pulse.write_time.is_some_and(|time| !is_much_faster(time, taken));
-    facts.has_pulses() && voters(facts).all(is_slow)
+    let is_slow =
+        |report: &HealthReport| report.write_time.is_some_and(|time| !is_much_faster(time, taken));
+    facts.has_health_reports() && voters(facts).all(is_slow)
 }
 
 fn is_much_faster(time: Duration, than: Duration) -> bool {
     time.saturating_mul(SLOW_DISK_FACTOR) <= than
 }
 
-/// Returns the pulses of the other voters that could lead.
-fn voters(facts: Facts<'_>) -> impl Iterator<Item = &Pulse> {
+/// Returns the health reports of the other voters that could lead.
+fn voters(facts: Facts<'_>) -> impl Iterator<Item = &HealthReport> {
     let voters = facts.view().voters_with_objects();
-    voters.filter_map(|voter| facts.pulses.of(voter.id)).map(|heard| &heard.pulse)
+    voters.filter_map(|voter| facts.health_reports.of(voter.id)).map(|heard| &heard.report)
 }
 
-fn workers(facts: Facts<'_>) -> impl Iterator<Item = WorkerPulse> {
-    voters(facts).filter_map(|pulse| pulse.worker)
+fn workers(facts: Facts<'_>) -> impl Iterator<Item = WorkerHealth> {
+    voters(facts).filter_map(|report| report.worker)
 }
 
 #[cfg(test)]

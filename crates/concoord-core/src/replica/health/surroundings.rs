@@ -64,8 +64,8 @@ impl Surroundings {
             symptom.seen_at == now || is_remembered && now < symptom.seen_at + LINK_MEMORY
         });
 
-        let leader = facts.consensus.leader().and_then(|leader| facts.pulses.of(leader));
-        if leader.is_some_and(|leader| !leader.pulse.heard.contains(&facts.id())) {
+        let leader = facts.consensus.leader().and_then(|leader| facts.health_reports.of(leader));
+        if leader.is_some_and(|leader| !leader.report.heard.contains(&facts.id())) {
             self.unheard_since.get_or_insert(now);
         } else {
             self.unheard_since = None;
@@ -106,7 +106,7 @@ fn observe(facts: Facts<'_>) -> Vec<(Subject, HostFault)> {
     }
     for (member, _) in facts.view().members.iter().filter(|(member, _)| member.id != facts.id()) {
         let address = || member.address.clone();
-        let fault = match facts.pulses.of(member.id) {
+        let fault = match facts.health_reports.of(member.id) {
             Some(heard) if heard.is_late() => HostFault::SlowLink(address(), heard.backlog),
             None if is_running(member.id, facts) => HostFault::BrokenLink(address()),
             Some(_) | None => continue,
@@ -117,17 +117,18 @@ fn observe(facts: Facts<'_>) -> Vec<(Subject, HostFault)> {
 }
 
 /// Of two voters whose clocks drift apart, each keeps its own: the monotonic clock of a host drifts along.
-/// The one that is behind reports it, since a late pulse can't make the other one seem ahead.
+/// The one that is behind reports it, since a late health report can't make the other one seem ahead.
 fn time_behind_a_voter(facts: Facts<'_>) -> Option<HostFault> {
     let agreed_ms = facts.clock.agreed_host_ms()?;
     let is_voter = facts.view().voters().any(|voter| voter.id == facts.id());
-    let others = facts.view().voters().filter(|voter| facts.pulses.of(voter.id).is_some()).count();
+    let others =
+        facts.view().voters().filter(|voter| facts.health_reports.of(voter.id).is_some()).count();
     // An even number of others makes an odd number of clocks, whose median decides.
     if !is_voter || others.is_multiple_of(2) {
         return None;
     }
     facts.view().voters().find_map(|voter| {
-        let ahead_ms = facts.pulses.of(voter.id)?.time_ahead_ms(agreed_ms, facts.now())?;
+        let ahead_ms = facts.health_reports.of(voter.id)?.time_ahead_ms(agreed_ms, facts.now())?;
         let ahead_ms = u64::try_from(ahead_ms).ok()?;
         if ahead_ms <= TIME_AHEAD_MS {
             return None;
@@ -138,5 +139,5 @@ fn time_behind_a_voter(facts: Facts<'_>) -> Option<HostFault> {
 
 /// Whether another member hears that one.
 fn is_running(id: ReplicaId, facts: Facts<'_>) -> bool {
-    facts.pulses.iter().any(|(_, other)| other.pulse.heard.contains(&id))
+    facts.health_reports.iter().any(|(_, other)| other.report.heard.contains(&id))
 }

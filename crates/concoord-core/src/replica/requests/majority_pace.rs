@@ -15,7 +15,7 @@ use std::time::Duration;
 use concoord_protocol::view::ReplicaId;
 
 use super::costs::{BUDGET, Cost};
-use crate::peer::WorkerPulse;
+use crate::peer::WorkerHealth;
 use crate::replica::base::Facts;
 
 /// The work that the majority may lack, by the estimates for the worker of the leader.
@@ -30,7 +30,7 @@ const STALL_TIME: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(super) struct MajorityPace {
     /// The running workers of the other voters, at the last tick.
-    workers: BTreeMap<ReplicaId, WorkerPulse>,
+    workers: BTreeMap<ReplicaId, WorkerHealth>,
     /// Whether the slowest worker of the fastest majority is behind.
     is_behind: bool,
     /// What the leader has run, and that worker has not.
@@ -65,8 +65,8 @@ impl MajorityPace {
     }
 
     /// Returns the mean number of steps of the workers that are behind. Those that are about level
-    /// overtake each other with each pulse, so no single one can set the pace.
-    fn progress_since(&self, earlier: &BTreeMap<ReplicaId, WorkerPulse>) -> f32 {
+    /// overtake each other with each health report, so no single one can set the pace.
+    fn progress_since(&self, earlier: &BTreeMap<ReplicaId, WorkerHealth>) -> f32 {
         let behind = || self.workers.iter().filter(|(_, worker)| !worker.keeps_up());
         let steps = behind()
             .filter_map(|(id, worker)| worker.steps_run.checked_sub(earlier.get(id)?.steps_run));
@@ -92,20 +92,20 @@ impl MajorityPace {
     }
 }
 
-fn running_workers(facts: Facts<'_>) -> BTreeMap<ReplicaId, WorkerPulse> {
+fn running_workers(facts: Facts<'_>) -> BTreeMap<ReplicaId, WorkerHealth> {
     if !facts.is_serving_leader() {
         return BTreeMap::new();
     }
     let worker_of = |id| {
-        let heard = facts.pulses.of(id)?;
-        let worker = heard.pulse.worker?;
+        let heard = facts.health_reports.of(id)?;
+        let worker = heard.report.worker?;
         if facts.now() < heard.advanced_at + STALL_TIME { Some((id, worker)) } else { None }
     };
     facts.other_voters_with_objects().filter_map(worker_of).collect()
 }
 
 /// Returns the slowest worker of the fastest majority; `None` if that is the leader's own.
-fn slowest_of_majority(workers: &BTreeMap<ReplicaId, WorkerPulse>) -> Option<WorkerPulse> {
+fn slowest_of_majority(workers: &BTreeMap<ReplicaId, WorkerHealth>) -> Option<WorkerHealth> {
     let mut followers: Vec<_> = workers.values().copied().collect();
     followers.sort_by_key(|worker| Reverse(worker.finished));
     // The slowest one never counts, so a single follower does not.

@@ -103,7 +103,7 @@ pub(super) fn describe(message: &PeerMessage) -> Option<String> {
         | PeerMessage::ReadResult(..)
         | PeerMessage::Disk(_)
         | PeerMessage::LongLog
-        | PeerMessage::Pulse(_)
+        | PeerMessage::Health(_)
         | PeerMessage::Tracer(_)
         | PeerMessage::Piece(_)
         | PeerMessage::ReadsDropped
@@ -125,8 +125,8 @@ pub(super) fn describe_request(request: AdminRequest) -> String {
 fn describe_copy_message(message: &CopyMessage) -> String {
     match message {
         CopyMessage::Request(index) => format!("Request {index}"),
-        CopyMessage::Offer(index, _) => format!("Offer {index}"),
-        CopyMessage::NoOffer(index) => format!("NoOffer {index}"),
+        CopyMessage::Shared(index, _) => format!("Shared {index}"),
+        CopyMessage::NotShared(index) => format!("NotShared {index}"),
         CopyMessage::Question { number, question, .. } => {
             let subject = match question {
                 CopyQuestion::Records(_) => "hashes or records",

@@ -182,7 +182,7 @@ impl World {
 
     pub(super) fn send(&mut self, from: usize, id: ReplicaId, message: PeerMessage) {
         self.messages_sent +=
-            u64::from(!matches!(message, PeerMessage::Pulse(_) | PeerMessage::Tracer(_)));
+            u64::from(!matches!(message, PeerMessage::Health(_) | PeerMessage::Tracer(_)));
         let Some(to) = self.nodes.iter().position(|node| node.id == id) else { return };
         let lost = self.cut.contains(&(from, to)) || self.random.below(1000) < self.loss_percent;
         let delay = 20

@@ -20,7 +20,7 @@ const METHODS_MAX: usize = 3;
 const SEARCHED_LOG_BYTES: usize = 2 << 20;
 
 /// A difference that this replica has just found. See [`Difference`] for the fields.
-pub(crate) struct Sighting {
+pub(crate) struct FoundDifference {
     kind: DifferenceKind,
     pub(super) index: u64,
     pub(super) class: String,
@@ -29,7 +29,7 @@ pub(crate) struct Sighting {
     methods: Vec<String>,
 }
 
-impl Sighting {
+impl FoundDifference {
     /// Returns a difference that has shown in one step.
     pub(crate) fn of_call(
         kind: DifferenceKind,
@@ -110,8 +110,13 @@ impl Differences {
     }
 
     /// Like [`Differences::share`], and logs it.
-    pub(super) fn report(&mut self, sighting: Sighting, facts: Facts<'_>, actions: &mut Actions) {
-        if let Some(difference) = self.share(sighting, facts, actions) {
+    pub(super) fn report(
+        &mut self,
+        found: FoundDifference,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
+        if let Some(difference) = self.share(found, facts, actions) {
             actions.note(
                 Level::ERROR,
                 format!("difference at entry {}: {difference}", difference.index),
@@ -122,7 +127,7 @@ impl Differences {
     /// Adds a difference of this replica, and tells the other members. Returns it if it is new.
     pub(super) fn share(
         &mut self,
-        Sighting { kind, index, class, name, attributes, methods }: Sighting,
+        FoundDifference { kind, index, class, name, attributes, methods }: FoundDifference,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Option<Difference> {

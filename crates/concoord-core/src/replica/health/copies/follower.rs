@@ -1,4 +1,4 @@
-//! A follower's side: decides when it needs a repair, and when a visit begins or is given up.
+//! A follower's side: decides when it needs a repair, and when a reconciliation begins or is given up.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,19 +8,19 @@ use concoord_store::reconcile::ReconcileError;
 use concoord_store::{Summaries, View};
 use tracing::Level;
 
-use super::Circumstances;
+use super::LocalStatus;
+use super::reconciliation::{Reconciliation, StageEnd, is_partial};
 use super::source::source;
-use super::visit::{Visit, VisitEnd, is_partial};
 use crate::raft::Pace;
 use crate::reconcile::{CopyAnswer, PartialCheckpoint, Tolerated, WalkStep, WrittenKeys};
 use crate::replica::base::{Actions, Facts};
 use crate::replica::health::divergence::Divergence;
 
-/// A worker *lags* if it is so far behind that of the leader. The leader's offer lasts a bit longer.
+/// A worker *lags* if it is so far behind that of the leader. The leader shares its checkpoint a bit longer.
 const LAG_MAX: Duration = Duration::from_secs(10);
 
-/// The same under [`Strain::High`].
-const STRAINED_LAG_MAX: Duration = Duration::from_secs(1);
+/// The same under [`Pressure::High`].
+const PRESSED_LAG_MAX: Duration = Duration::from_secs(1);
 
 /// How long the repair of a diverged copy waits for the own checkpoint. The comparison with that names
 /// the objects.
@@ -36,7 +36,7 @@ const QUIET_TIME: Duration = Duration::from_mins(2);
 
 /// How much of the memory and the disk the steps take that wait for the worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Strain {
+pub(crate) enum Pressure {
     Low,
     High,
     /// More than a leader allows itself. The replica will soon have to refuse entries.
@@ -65,17 +65,18 @@ impl fmt::Display for RepairCause {
 pub(super) struct Follower {
     /// The member whose copy this replica must have, as of the last turn.
     source: Option<ReplicaId>,
-    visit: Option<Visit>,
-    /// The repair that waits for its entry, or that the visit is for.
+    reconciliation: Option<Reconciliation>,
+    /// The repair that waits for its entry, or that the reconciliation is for.
     repair: Option<PlannedRepair>,
     tolerated: Tolerated,
-    /// The index of the last visit that has found the worker to lag.
+    /// The index of the last reconciliation that has found the worker to lag.
     lags_at: Option<u64>,
     /// When this replica has last proposed a comparison.
     proposed_at: Option<Duration>,
     /// Whether no comparison was applied since.
     awaits_comparison: bool,
-    is_last_offer_partial: bool,
+    /// Whether the last checkpoint that the source has shared was partial.
+    is_source_partial: bool,
     pacing: Pacing,
     repair_count: u64,
     /// When the last repair of a stuck worker has ended.
@@ -84,7 +85,7 @@ pub(super) struct Follower {
 
 struct PlannedRepair {
     cause: RepairCause,
-    /// When its visit has begun.
+    /// When its reconciliation has begun.
     since: Option<Duration>,
 }
 
@@ -105,8 +106,8 @@ impl Pacing {
         self.last_end = Some(facts.now());
     }
 
-    fn allows(&self, strain: Strain, now: Duration) -> bool {
-        let pause = if strain == Strain::Critical { PAUSE_MIN } else { self.pause };
+    fn allows(&self, pressure: Pressure, now: Duration) -> bool {
+        let pause = if pressure == Pressure::Critical { PAUSE_MIN } else { self.pause };
         self.last_end.is_none_or(|end| now >= end + pause)
     }
 }
@@ -125,20 +126,20 @@ impl Follower {
         self.awaits_comparison
     }
 
-    pub(super) const fn is_last_offer_partial(&self) -> bool {
-        self.is_last_offer_partial
+    pub(super) const fn is_source_partial(&self) -> bool {
+        self.is_source_partial
     }
 
-    pub(super) const fn is_visiting(&self) -> bool {
-        self.visit.is_some()
+    pub(super) const fn is_reconciling(&self) -> bool {
+        self.reconciliation.is_some()
     }
 
     pub(super) fn holds_store(&self) -> bool {
-        self.visit.as_ref().is_some_and(Visit::holds_store)
+        self.reconciliation.as_ref().is_some_and(Reconciliation::holds_store)
     }
 
     pub(super) fn is_replacing_state(&self) -> bool {
-        self.visit.as_ref().is_some_and(Visit::is_writing)
+        self.reconciliation.as_ref().is_some_and(Reconciliation::is_writing)
     }
 
     pub(super) const fn worker_repaired_at(&self) -> Option<Duration> {
@@ -160,18 +161,18 @@ impl Follower {
     ) {
         self.awaits_comparison = false;
         let Some(source) = self.source else { return };
-        let visit = Visit::new(source, at, facts.now());
+        let reconciliation = Reconciliation::new(source, at, facts.now());
         // Otherwise the consensus has handed out later entries already.
-        let can_pause = facts.consensus.applied_index() == visit.index;
+        let can_pause = facts.consensus.applied_index() == reconciliation.index;
         if can_pause && let Some(repair) = &mut self.repair {
             repair.since = Some(facts.now());
-            if let Some(earlier) = self.visit.replace(visit) {
+            if let Some(earlier) = self.reconciliation.replace(reconciliation) {
                 earlier.end(false, actions);
             }
-        } else if self.visit.is_some() {
-            visit.end(false, actions);
+        } else if self.reconciliation.is_some() {
+            reconciliation.end(false, actions);
         } else {
-            self.visit = Some(visit);
+            self.reconciliation = Some(reconciliation);
         }
     }
 
@@ -182,21 +183,23 @@ impl Follower {
         written: impl FnOnce() -> WrittenKeys,
         actions: &mut Actions,
     ) {
-        if let Some(visit) = self.visit_at(index) {
-            visit.handle_checkpoint(partial, written, actions);
+        if let Some(reconciliation) = self.reconciliation_at(index) {
+            reconciliation.handle_checkpoint(partial, written, actions);
         }
     }
 
-    pub(super) fn handle_offer(
+    pub(super) fn handle_shared(
         &mut self,
         from: ReplicaId,
         index: u64,
         summaries: Summaries,
         now: Duration,
     ) {
-        self.is_last_offer_partial = is_partial(&summaries);
-        if let Some(visit) = self.visit_at(index).filter(|visit| visit.source == from) {
-            visit.set_offer(summaries, now);
+        self.is_source_partial = is_partial(&summaries);
+        if let Some(reconciliation) =
+            self.reconciliation_at(index).filter(|reconciliation| reconciliation.source == from)
+        {
+            reconciliation.set_summaries(summaries, now);
         }
     }
 
@@ -207,7 +210,9 @@ impl Follower {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) {
-        if self.visit_at(index).is_some_and(|visit| visit.source == from && !visit.is_writing()) {
+        if self.reconciliation_at(index).is_some_and(|reconciliation| {
+            reconciliation.source == from && !reconciliation.is_writing()
+        }) {
             self.give_up(facts, actions);
         }
     }
@@ -219,8 +224,10 @@ impl Follower {
         answer: CopyAnswer,
         actions: &mut Actions,
     ) {
-        if let Some(visit) = self.visit_at(index).filter(|visit| visit.source == from) {
-            visit.handle_answer(number, answer, actions);
+        if let Some(reconciliation) =
+            self.reconciliation_at(index).filter(|reconciliation| reconciliation.source == from)
+        {
+            reconciliation.handle_answer(number, answer, actions);
         }
     }
 
@@ -229,8 +236,8 @@ impl Follower {
         index: u64,
         view: View,
         actions: &mut Actions,
-    ) -> Option<VisitEnd> {
-        self.visit_at(index)?.handle_view(view, actions)
+    ) -> Option<StageEnd> {
+        self.reconciliation_at(index)?.handle_view(view, actions)
     }
 
     pub(super) fn handle_step(
@@ -239,15 +246,16 @@ impl Follower {
         step: WalkStep,
         facts: Facts<'_>,
         actions: &mut Actions,
-    ) -> Option<VisitEnd> {
+    ) -> Option<StageEnd> {
         let is_repair = self.pace() == Pace::Paused;
-        let visit = self.visit.as_mut().filter(|visit| visit.index == index)?;
-        let end = visit.handle_step(step, &mut self.tolerated, facts.now(), actions)?;
-        if let VisitEnd::Compared(different) = &end {
+        let reconciliation =
+            self.reconciliation.as_mut().filter(|reconciliation| reconciliation.index == index)?;
+        let end = reconciliation.handle_step(step, &mut self.tolerated, facts.now(), actions)?;
+        if let StageEnd::Compared(different) = &end {
             if is_repair {
-                visit.begin_repair(actions);
+                reconciliation.begin_repair(actions);
             } else {
-                self.visit.take()?.end(different.is_empty(), actions);
+                self.reconciliation.take()?.end(different.is_empty(), actions);
             }
         }
         Some(end)
@@ -260,7 +268,8 @@ impl Follower {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) {
-        if self.visit_at(index).is_some_and(|visit| !visit.is_writing()) {
+        if self.reconciliation_at(index).is_some_and(|reconciliation| !reconciliation.is_writing())
+        {
             actions
                 .note(Level::WARN, format!("the comparison with the leader has failed: {error}"));
             self.give_up(facts, actions);
@@ -269,19 +278,22 @@ impl Follower {
 
     /// The store has the state of the leader.
     pub(super) fn end_repair(&mut self, facts: Facts<'_>, actions: &mut Actions) {
-        let visit = self.visit.take().expect("only a visit writes a checkpoint");
+        let reconciliation =
+            self.reconciliation.take().expect("only a reconciliation writes a checkpoint");
         let Some(PlannedRepair { cause, since: Some(since) }) = self.repair.take() else {
             unreachable!("only a repair writes a checkpoint");
         };
-        let whose = if facts.serving_leader() == Some(visit.source) {
+        let whose = if facts.serving_leader() == Some(reconciliation.source) {
             "the leader's"
         } else {
             "a learner's"
         };
-        let text =
-            format!("this replica has taken {whose} state at entry {}: {cause}", visit.index);
+        let text = format!(
+            "this replica has taken {whose} state at entry {}: {cause}",
+            reconciliation.index
+        );
         actions.note(Level::WARN, text);
-        visit.end(true, actions);
+        reconciliation.end(true, actions);
         self.pacing.record(facts.now().saturating_sub(since), facts);
         self.repair_count += 1;
         if cause == RepairCause::StuckWorker {
@@ -296,18 +308,18 @@ impl Follower {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) {
-        let Some(visit) = self.visit.take() else { return };
+        let Some(reconciliation) = self.reconciliation.take() else { return };
         if has_changes {
             let text = format!(
                 "this replica has taken the leader's objects at entry {}, except those that can't be \
                  saved: it serves no clients until they can",
-                visit.index
+                reconciliation.index
             );
             actions.note(Level::WARN, text);
             self.tolerated = Tolerated::default();
             self.repair_count += 1;
         }
-        visit.end(true, actions);
+        reconciliation.end(true, actions);
         self.give_up(facts, actions);
     }
 
@@ -316,14 +328,14 @@ impl Follower {
         *self = Self { source, pacing, repair_count, worker_repaired_at, ..Self::default() };
     }
 
-    fn visit_at(&mut self, index: u64) -> Option<&mut Visit> {
-        self.visit.as_mut().filter(|visit| visit.index == index)
+    fn reconciliation_at(&mut self, index: u64) -> Option<&mut Reconciliation> {
+        self.reconciliation.as_mut().filter(|reconciliation| reconciliation.index == index)
     }
 
-    /// Ends the visit without a result. The entries that have waited for it are applied.
+    /// Ends the reconciliation without a result. The entries that have waited for it are applied.
     fn give_up(&mut self, facts: Facts<'_>, actions: &mut Actions) {
-        if let Some(visit) = self.visit.take() {
-            visit.end(false, actions);
+        if let Some(reconciliation) = self.reconciliation.take() {
+            reconciliation.end(false, actions);
         }
         if let Some(PlannedRepair { since: Some(since), .. }) = self.repair {
             self.repair = None;
@@ -339,15 +351,19 @@ impl Follower {
     pub(super) fn turn(
         &mut self,
         divergence: &Divergence,
-        circumstances: Circumstances<'_>,
+        status: LocalStatus<'_>,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> bool {
         if self.is_replacing_state() {
             return false;
         }
-        self.source = source(circumstances, facts);
-        if self.visit.as_ref().is_some_and(|visit| Some(visit.source) != self.source) {
+        self.source = source(status, facts);
+        if self
+            .reconciliation
+            .as_ref()
+            .is_some_and(|reconciliation| Some(reconciliation.source) != self.source)
+        {
             self.give_up(facts, actions);
         }
         if self.source.is_none() {
@@ -356,20 +372,20 @@ impl Follower {
             self.awaits_comparison = false;
             return false;
         }
-        self.end_waiting(circumstances, facts, actions);
-        if let Some(visit) = &mut self.visit {
-            visit.turn(circumstances.is_writing, facts.now(), actions);
+        self.end_waiting(status, facts, actions);
+        if let Some(reconciliation) = &mut self.reconciliation {
+            reconciliation.turn(status.is_writing, facts.now(), actions);
         }
-        if self.pace() == Pace::Paused || !self.pacing.allows(circumstances.strain, facts.now()) {
+        if self.pace() == Pace::Paused || !self.pacing.allows(status.pressure, facts.now()) {
             return false;
         }
-        let cause = self.repair_cause(divergence, circumstances, facts);
+        let cause = self.repair_cause(divergence, status, facts);
         self.repair = cause.map(|cause| PlannedRepair { cause, since: None });
         // A comparison shows how far this worker lags. It costs a checkpoint of the whole backlog.
-        let may_lag = circumstances.strain > Strain::Low
+        let may_lag = status.pressure > Pressure::Low
             && self.source.is_some_and(|source| may_be_ahead(source, facts))
-            && self.visit.is_none()
-            && !self.is_last_offer_partial;
+            && self.reconciliation.is_none()
+            && !self.is_source_partial;
         let is_proposed = self.proposed_at.is_some_and(|at| facts.now() < at + PROPOSAL_TIMEOUT);
         let is_due = (cause.is_some() || may_lag) && !is_proposed;
         if is_due {
@@ -382,67 +398,67 @@ impl Follower {
     fn repair_cause(
         &self,
         divergence: &Divergence,
-        circumstances: Circumstances<'_>,
+        status: LocalStatus<'_>,
         facts: Facts<'_>,
     ) -> Option<RepairCause> {
-        if circumstances.is_worker_stuck {
+        if status.is_worker_stuck {
             return Some(RepairCause::StuckWorker);
         }
         // A repair would make the migration begin again, and the new code may remove the cause.
-        if facts.machine.pending_upgrade().is_some() && circumstances.strain == Strain::Low {
+        if facts.machine.pending_upgrade().is_some() && status.pressure == Pressure::Low {
             return None;
         }
         if divergence.has_diverged() && !divergence.is_searching() {
             return Some(RepairCause::Diverged);
         }
         let still_lags = self.lags_at.is_some_and(|index| !has_run_until(index, facts));
-        if still_lags && !self.is_last_offer_partial { Some(RepairCause::Lag) } else { None }
+        if still_lags && !self.is_source_partial { Some(RepairCause::Lag) } else { None }
     }
 
-    /// Decides how a visit continues that waits for the checkpoints.
-    fn end_waiting(
-        &mut self,
-        circumstances: Circumstances<'_>,
-        facts: Facts<'_>,
-        actions: &mut Actions,
-    ) {
-        let Some(visit) = self.visit.as_mut().filter(|visit| visit.is_waiting()) else { return };
-        if visit.try_to_compare(&mut self.tolerated, actions) {
+    /// Decides how a reconciliation continues that waits for the checkpoints.
+    fn end_waiting(&mut self, status: LocalStatus<'_>, facts: Facts<'_>, actions: &mut Actions) {
+        let Some(reconciliation) =
+            self.reconciliation.as_mut().filter(|reconciliation| reconciliation.is_waiting())
+        else {
+            return;
+        };
+        if reconciliation.try_to_compare(&mut self.tolerated, actions) {
             return;
         }
         let now = facts.now();
-        let is_coming = circumstances.unstored_index.is_some_and(|first| first <= visit.index);
-        let since_offer = visit.offered_at().map(|at| now.saturating_sub(at));
+        let is_coming = status.unstored_index.is_some_and(|first| first <= reconciliation.index);
+        let since_shared = reconciliation.shared_at().map(|at| now.saturating_sub(at));
         if let Some(PlannedRepair { cause, since: Some(since) }) = self.repair {
             let may_compare = cause == RepairCause::Diverged && is_coming;
             let patience = if !may_compare {
                 Duration::ZERO
-            } else if visit.can_repair() {
+            } else if reconciliation.can_repair() {
                 OWN_CHECKPOINT_TIMEOUT
             } else {
                 LAG_MAX
             };
-            let is_due =
-                visit.lacks_checkpoint() && since_offer.is_some_and(|waited| waited >= patience);
-            let lacks_offer = since_offer.is_none() && now > since + facts.config.worker_timeout;
-            if is_due && visit.can_repair() {
-                visit.begin_repair(actions);
-            } else if is_due || lacks_offer {
+            let is_due = reconciliation.lacks_checkpoint()
+                && since_shared.is_some_and(|waited| waited >= patience);
+            let lacks_summaries =
+                since_shared.is_none() && now > since + facts.config.worker_timeout;
+            if is_due && reconciliation.can_repair() {
+                reconciliation.begin_repair(actions);
+            } else if is_due || lacks_summaries {
                 self.give_up(facts, actions);
             }
             return;
         }
-        let lag_max = match circumstances.strain {
-            Strain::Low => LAG_MAX,
-            Strain::High => STRAINED_LAG_MAX,
-            Strain::Critical => Duration::ZERO,
+        let lag_max = match status.pressure {
+            Pressure::Low => LAG_MAX,
+            Pressure::High => PRESSED_LAG_MAX,
+            Pressure::Critical => Duration::ZERO,
         };
-        let is_overdue = since_offer.is_some_and(|waited| waited >= lag_max);
-        let has_failed = visit.lacks_checkpoint() && !is_coming;
-        if is_overdue && !has_run_until(visit.index, facts) {
-            self.lags_at = Some(visit.index);
+        let is_overdue = since_shared.is_some_and(|waited| waited >= lag_max);
+        let has_failed = reconciliation.lacks_checkpoint() && !is_coming;
+        if is_overdue && !has_run_until(reconciliation.index, facts) {
+            self.lags_at = Some(reconciliation.index);
             self.give_up(facts, actions);
-        } else if has_failed || since_offer.is_some_and(|waited| waited >= LAG_MAX) {
+        } else if has_failed || since_shared.is_some_and(|waited| waited >= LAG_MAX) {
             self.give_up(facts, actions);
         }
     }
@@ -451,7 +467,7 @@ impl Follower {
 /// Whether that member's worker may have finished a step that this replica's worker has not.
 fn may_be_ahead(member: ReplicaId, facts: Facts<'_>) -> bool {
     let applied = facts.consensus.applied_index();
-    let worker = facts.pulses.of(member).and_then(|heard| heard.pulse.worker);
+    let worker = facts.health_reports.of(member).and_then(|heard| heard.report.worker);
     worker.is_none_or(|worker| !has_run_until(worker.finished.min(applied), facts))
 }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use concoord_protocol::view::ReplicaId;
 
-use super::offers::Offers;
-use super::{Circumstances, has_no_usable_copy};
+use super::shared_checkpoints::SharedCheckpoints;
+use super::{LocalStatus, has_no_usable_copy};
 use crate::replica::base::{Facts, Phase};
 
 /// How long a plan waits for the comparison.
@@ -31,7 +31,7 @@ pub(crate) enum PlannedChange {
 }
 
 /// What a diverged leader must do now.
-pub(super) enum Doubt {
+pub(super) enum DivergedLeaderAction {
     Wait,
     HandOver,
     /// It must keep the role, and its copy wins.
@@ -45,7 +45,7 @@ pub(super) struct Handover {
     last_end: Option<Duration>,
     /// The last step of the worker before the last comparison.
     compared_step: u64,
-    doubt: Option<DoubtfulLeadership>,
+    diverged: Option<DivergedLeadership>,
 }
 
 struct WaitingPlan {
@@ -58,7 +58,7 @@ struct WaitingPlan {
     voters: BTreeSet<ReplicaId>,
 }
 
-struct DoubtfulLeadership {
+struct DivergedLeadership {
     since: Duration,
     next_attempt: Duration,
 }
@@ -113,23 +113,23 @@ impl Handover {
     /// Returns the plan once it need not wait any more.
     pub(super) fn take_due(
         &mut self,
-        offers: &Offers,
-        is_visiting: bool,
-        circumstances: Circumstances<'_>,
+        shared: &SharedCheckpoints,
+        is_reconciling: bool,
+        status: LocalStatus<'_>,
         facts: Facts<'_>,
     ) -> Option<PlannedChange> {
         let waiting = self.waiting.as_ref()?;
         let now = facts.now();
         let has_ended = waiting.index.is_some_and(|index| {
-            if circumstances.unstored_index.is_some_and(|first| first <= index) {
+            if status.unstored_index.is_some_and(|first| first <= index) {
                 return false;
             }
-            let has_failed = circumstances.stored_index < Some(index);
+            let has_failed = status.stored_index < Some(index);
             let is_awaited = |id: &ReplicaId| {
-                let problem = circumstances.reported.of(*id, now);
-                !offers.was_equal_since(*id, index) && !has_no_usable_copy(problem)
+                let problem = status.reported.of(*id, now);
+                !shared.was_equal_since(*id, index) && !has_no_usable_copy(problem)
             };
-            has_failed || !is_visiting && !waiting.voters.iter().any(is_awaited)
+            has_failed || !is_reconciling && !waiting.voters.iter().any(is_awaited)
         });
         let is_hopeless = !facts.has_serving_leader() && waiting.index.is_none();
         if !has_ended && !is_hopeless && now < waiting.since + COMPARISON_TIMEOUT {
@@ -140,30 +140,35 @@ impl Handover {
     }
 
     /// This replica leads although it has diverged. The `sound` voters have reported no problem of their copy.
-    pub(super) fn doubt(
+    pub(super) fn lead_diverged(
         &mut self,
         sound: impl Iterator<Item = ReplicaId>,
         facts: Facts<'_>,
-    ) -> Doubt {
+    ) -> DivergedLeaderAction {
         let now = facts.now();
-        let doubt = self.doubt.get_or_insert(DoubtfulLeadership { since: now, next_attempt: now });
+        let diverged =
+            self.diverged.get_or_insert(DivergedLeadership { since: now, next_attempt: now });
         let sound: Vec<_> = sound.collect();
-        if sound.is_empty() || now >= doubt.since + HANDOVER_TIMEOUT {
-            return Doubt::Keep;
+        if sound.is_empty() || now >= diverged.since + HANDOVER_TIMEOUT {
+            return DivergedLeaderAction::Keep;
         }
         if !sound.iter().any(|id| facts.heard_within(*id, 2 * facts.config.heartbeat)) {
             // A new leader may not have heard from all followers yet.
-            let has_listened = now >= doubt.since + 4 * facts.config.heartbeat;
-            return if has_listened { Doubt::Keep } else { Doubt::Wait };
+            let has_listened = now >= diverged.since + 4 * facts.config.heartbeat;
+            return if has_listened {
+                DivergedLeaderAction::Keep
+            } else {
+                DivergedLeaderAction::Wait
+            };
         }
-        if now < doubt.next_attempt {
-            return Doubt::Wait;
+        if now < diverged.next_attempt {
+            return DivergedLeaderAction::Wait;
         }
-        doubt.next_attempt = now + HANDOVER_INTERVAL;
-        Doubt::HandOver
+        diverged.next_attempt = now + HANDOVER_INTERVAL;
+        DivergedLeaderAction::HandOver
     }
 
-    pub(super) const fn end_doubt(&mut self) {
-        self.doubt = None;
+    pub(super) const fn end_diverged_leadership(&mut self) {
+        self.diverged = None;
     }
 }

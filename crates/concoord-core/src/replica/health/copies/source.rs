@@ -5,30 +5,30 @@
 
 use concoord_protocol::view::{ReplicaId, Role};
 
-use super::{Circumstances, has_no_usable_copy};
+use super::{LocalStatus, has_no_usable_copy};
 use crate::peer::HealthProblem;
 use crate::replica::base::{Facts, Phase};
 use crate::replica::readiness::ReportedProblems;
 
-/// Whether this replica must offer its copy.
+/// Whether this replica must share its checkpoints.
 pub(super) fn is_source(reported: &ReportedProblems, facts: Facts<'_>) -> bool {
     let is_learner = !facts.is_witness() && facts.view().role(facts.id()) == Some(Role::Learner);
     facts.is_serving_leader() || is_learner && lacks_worker(facts.serving_leader(), reported, facts)
 }
 
 /// Returns the other member whose copy this replica must have, if that can be used now.
-pub(super) fn source(circumstances: Circumstances<'_>, facts: Facts<'_>) -> Option<ReplicaId> {
+pub(super) fn source(status: LocalStatus<'_>, facts: Facts<'_>) -> Option<ReplicaId> {
     if !facts.has_repairs() || facts.phase != Phase::Joined || facts.is_witness() {
         return None;
     }
-    let Circumstances { reported, is_worker_stuck, .. } = circumstances;
+    let LocalStatus { reported, is_worker_stuck, .. } = status;
     let leader = facts.serving_leader()?;
     if leader != facts.id() && !lacks_worker(Some(leader), reported, facts) {
         let is_usable = !has_no_usable_copy(reported.of(leader, facts.now()));
         return if is_usable && facts.is_reachable(leader) { Some(leader) } else { None };
     }
     let has_worker =
-        |id: &ReplicaId| facts.pulses.of(*id).is_some_and(|it| it.pulse.worker.is_some());
+        |id: &ReplicaId| facts.health_reports.of(*id).is_some_and(|it| it.report.worker.is_some());
     if !is_worker_stuck || facts.other_voters_with_objects().any(|id| has_worker(&id)) {
         return None;
     }

@@ -13,7 +13,7 @@ use concoord_protocol::limits::FORWARDED_BYTES_MAX;
 use concoord_protocol::view::ReplicaId;
 
 use super::hosted::OpenRead;
-use crate::replica::base::Pulses;
+use crate::replica::base::HealthReports;
 
 /// A member whose oldest read has taken longer is slow. It gets further reads only if all members are slow.
 const SLOW: Duration = Duration::from_millis(200);
@@ -136,11 +136,15 @@ impl Delegation {
 
     /// Takes back the reads that members have not begun in time. A member that is only busy keeps them
     /// unless another one is free: long reads must not move to the leader.
-    pub(crate) fn take_late(&mut self, pulses: &Pulses, now: Duration) -> Vec<ClientRead> {
+    pub(crate) fn take_late(
+        &mut self,
+        health_reports: &HealthReports,
+        now: Duration,
+    ) -> Vec<ClientRead> {
         let has_free_member = self.members.values().any(|member| !member.is_slow(now));
         let mut late = Vec::new();
         for (id, member) in &mut self.members {
-            let Some(worker) = pulses.of(*id).and_then(|heard| heard.pulse.worker) else {
+            let Some(worker) = health_reports.of(*id).and_then(|heard| heard.report.worker) else {
                 continue;
             };
             if !member.reads.is_empty() {

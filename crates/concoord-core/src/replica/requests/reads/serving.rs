@@ -185,7 +185,7 @@ impl Requests {
         for id in self.delegation.follow(&able, facts.now(), answer_timeout) {
             self.take_back_reads(id);
         }
-        self.to_delegate.extend(self.delegation.take_late(facts.pulses, facts.now()));
+        self.to_delegate.extend(self.delegation.take_late(facts.health_reports, facts.now()));
     }
 
     /// That member may never answer its reads, so this replica runs them.

@@ -1,4 +1,5 @@
-//! The leader's side: proposes comparisons, keeps its state at their checkpoints, and answers questions.
+//! The leader's side: proposes comparisons, and *shares* their checkpoints. That is, the leader keeps a
+//! view of its store at each such checkpoint, and answers the questions of followers about the view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,7 +8,7 @@ use bytes::Bytes;
 use concoord_protocol::view::{ReplicaId, View};
 use concoord_store::Head;
 
-use super::Circumstances;
+use super::LocalStatus;
 use super::source::is_source;
 use crate::peer::{CopyMessage, PeerMessage};
 use crate::reconcile::{CopyAnswer, CopyQuestion, Job, PartialCheckpoint, Reference, Task};
@@ -16,16 +17,16 @@ use crate::replica::events::{Action, StoreAction};
 use crate::replica::readiness::ReportedProblems;
 
 /// How long a view stays open without a message. The store can't reuse space meanwhile. So on a disk
-/// that is nearly full, this is the limit of a whole visit.
+/// that is nearly full, this is the limit of a whole reconciliation.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(15);
 
-const OFFERS_MAX: usize = 8;
+const CHECKPOINTS_MAX: usize = 8;
 
 #[derive(Default)]
-pub(super) struct Offers {
+pub(super) struct SharedCheckpoints {
     /// By the indexes of their checkpoints.
-    open: BTreeMap<u64, Offer>,
-    visitors: BTreeMap<ReplicaId, Visitor>,
+    open: BTreeMap<u64, SharedCheckpoint>,
+    participants: BTreeMap<ReplicaId, Participant>,
     /// The last comparison after which each follower had the copy of this replica.
     equal: BTreeMap<ReplicaId, Compared>,
     /// When the last comparison was proposed or applied.
@@ -41,21 +42,21 @@ struct Compared {
     step: u64,
 }
 
-struct Offer {
+struct SharedCheckpoint {
     compared: Compared,
-    stage: OfferStage,
-    /// The followers that have not ended their visit.
+    stage: SharingStage,
+    /// The followers that have not ended their reconciliation.
     awaited: BTreeSet<ReplicaId>,
 }
 
-enum OfferStage {
+enum SharingStage {
     Saving,
     Opening,
     Open { state: Bytes, view: concoord_store::View, since: Duration },
 }
 
-/// A follower that uses an offer.
-struct Visitor {
+/// A follower that reads a shared checkpoint.
+struct Participant {
     compared: Compared,
     /// `None` while the thread of the store has it.
     reference: Option<Reference>,
@@ -63,11 +64,11 @@ struct Visitor {
     number: u64,
     /// The answer to that, since it may be lost.
     answer: Option<CopyAnswer>,
-    offered_at: Duration,
+    shared_at: Duration,
     asked_at: Duration,
 }
 
-impl Offers {
+impl SharedCheckpoints {
     pub(super) fn comparison_applied(
         &mut self,
         index: u64,
@@ -81,15 +82,16 @@ impl Offers {
             return;
         }
         let compared = Compared { index, step: self.last_step };
-        self.open.insert(index, Offer { compared, stage: OfferStage::Saving, awaited });
-        if self.open.len() > OFFERS_MAX {
+        self.open
+            .insert(index, SharedCheckpoint { compared, stage: SharingStage::Saving, awaited });
+        if self.open.len() > CHECKPOINTS_MAX {
             self.open.pop_first();
         }
     }
 
-    /// Whether an offer waits for the checkpoint at that index.
+    /// Whether the checkpoint at that index must be shared once the store has it.
     pub(super) fn awaits(&self, index: u64) -> bool {
-        self.open.get(&index).is_some_and(|offer| matches!(offer.stage, OfferStage::Saving))
+        self.open.get(&index).is_some_and(|shared| matches!(shared.stage, SharingStage::Saving))
     }
 
     /// Opens a view before the store gets the next checkpoint.
@@ -99,9 +101,9 @@ impl Offers {
         partial: Option<PartialCheckpoint>,
         actions: &mut Actions,
     ) {
-        if let Some(offer) = self.open.get_mut(&index) {
-            offer.stage = OfferStage::Opening;
-            actions.push(Action::Store(StoreAction::Run(Job::new(index, Task::Offer(partial)))));
+        if let Some(shared) = self.open.get_mut(&index) {
+            shared.stage = SharingStage::Opening;
+            actions.push(Action::Store(StoreAction::Run(Job::new(index, Task::Share(partial)))));
         }
     }
 
@@ -112,17 +114,17 @@ impl Offers {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) {
-        let Some(mut offer) = self.open.remove(&index) else { return };
+        let Some(mut shared) = self.open.remove(&index) else { return };
         let Some(Head { state, view, .. }) = head.filter(|head| head.index == index) else {
             return;
         };
-        let message = PeerMessage::Copies(CopyMessage::Offer(index, view.summaries()));
-        actions.send_to_each(offer.awaited.iter().copied(), &message);
-        offer.stage = OfferStage::Open { state, view, since: facts.now() };
-        self.open.insert(index, offer);
+        let message = PeerMessage::Copies(CopyMessage::Shared(index, view.summaries()));
+        actions.send_to_each(shared.awaited.iter().copied(), &message);
+        shared.stage = SharingStage::Open { state, view, since: facts.now() };
+        self.open.insert(index, shared);
     }
 
-    /// A follower asks for the offer, or says that it still needs the view.
+    /// A follower asks for the summaries of a checkpoint, or says that it still needs the view.
     pub(super) fn handle_request(
         &mut self,
         from: ReplicaId,
@@ -130,17 +132,17 @@ impl Offers {
         now: Duration,
         actions: &mut Actions,
     ) {
-        let visitor = self.visitor(from, index);
-        let is_visiting = visitor.is_some();
-        if let Some(visitor) = visitor {
-            visitor.asked_at = now;
+        let participant = self.participant(from, index);
+        let is_reconciling = participant.is_some();
+        if let Some(participant) = participant {
+            participant.asked_at = now;
         }
-        let offer = self.open.get(&index).filter(|offer| offer.awaited.contains(&from));
-        let message = match offer.map(|offer| &offer.stage) {
-            Some(OfferStage::Saving | OfferStage::Opening) => return,
-            Some(OfferStage::Open { view, .. }) => CopyMessage::Offer(index, view.summaries()),
-            None if is_visiting => return,
-            None => CopyMessage::NoOffer(index),
+        let shared = self.open.get(&index).filter(|shared| shared.awaited.contains(&from));
+        let message = match shared.map(|shared| &shared.stage) {
+            Some(SharingStage::Saving | SharingStage::Opening) => return,
+            Some(SharingStage::Open { view, .. }) => CopyMessage::Shared(index, view.summaries()),
+            None if is_reconciling => return,
+            None => CopyMessage::NotShared(index),
         };
         actions.send(from, PeerMessage::Copies(message));
     }
@@ -153,44 +155,48 @@ impl Offers {
         now: Duration,
         actions: &mut Actions,
     ) {
-        let Some(visitor) = self.visitor(from, index) else {
-            return actions.send(from, PeerMessage::Copies(CopyMessage::NoOffer(index)));
+        let Some(participant) = self.participant(from, index) else {
+            return actions.send(from, PeerMessage::Copies(CopyMessage::NotShared(index)));
         };
-        visitor.asked_at = now;
-        if number == visitor.number
-            && let Some(answer) = visitor.answer.clone()
+        participant.asked_at = now;
+        if number == participant.number
+            && let Some(answer) = participant.answer.clone()
         {
             actions.send(from, PeerMessage::Copies(CopyMessage::Answer { index, number, answer }));
-        } else if number == visitor.number + 1
-            && let Some(reference) = visitor.reference.take()
+        } else if number == participant.number + 1
+            && let Some(reference) = participant.reference.take()
         {
-            visitor.number = number;
-            visitor.answer = None;
+            participant.number = number;
+            participant.answer = None;
             let job = Job::new(index, Task::Answer(from, Box::new(reference), question));
             actions.push(Action::Store(StoreAction::Run(job)));
         }
     }
 
-    /// Returns the visit of that follower at that checkpoint. Begins one if that is still offered.
-    fn visitor(&mut self, id: ReplicaId, index: u64) -> Option<&mut Visitor> {
-        if self.visitors.get(&id).is_none_or(|visitor| visitor.compared.index != index) {
-            let offer = self.open.get(&index).filter(|offer| offer.awaited.contains(&id))?;
-            let Offer { compared, stage: OfferStage::Open { state, view, since }, .. } = offer
+    /// Returns that follower as a participant at that checkpoint. Adds the follower if the checkpoint is
+    /// still shared.
+    fn participant(&mut self, id: ReplicaId, index: u64) -> Option<&mut Participant> {
+        if self.participants.get(&id).is_none_or(|participant| participant.compared.index != index)
+        {
+            let shared = self.open.get(&index).filter(|shared| shared.awaited.contains(&id))?;
+            let SharedCheckpoint {
+                compared, stage: SharingStage::Open { state, view, since }, ..
+            } = shared
             else {
                 return None;
             };
             let reference = Some(Reference::new(state.clone(), view.clone()));
-            let visitor = Visitor {
+            let participant = Participant {
                 compared: *compared,
                 reference,
                 number: 0,
                 answer: None,
-                offered_at: *since,
+                shared_at: *since,
                 asked_at: *since,
             };
-            self.visitors.insert(id, visitor);
+            self.participants.insert(id, participant);
         }
-        self.visitors.get_mut(&id)
+        self.participants.get_mut(&id)
     }
 
     pub(super) fn handle_answer(
@@ -201,20 +207,24 @@ impl Offers {
         answer: CopyAnswer,
         actions: &mut Actions,
     ) {
-        let visitor = self.visitors.get_mut(&to).filter(|visitor| visitor.compared.index == index);
-        let Some(visitor) = visitor else { return };
-        visitor.reference = Some(reference);
-        visitor.answer = Some(answer.clone());
-        let number = visitor.number;
+        let participant = self
+            .participants
+            .get_mut(&to)
+            .filter(|participant| participant.compared.index == index);
+        let Some(participant) = participant else { return };
+        participant.reference = Some(reference);
+        participant.answer = Some(answer.clone());
+        let number = participant.number;
         actions.send(to, PeerMessage::Copies(CopyMessage::Answer { index, number, answer }));
     }
 
     pub(super) fn handle_end(&mut self, from: ReplicaId, index: u64, is_equal: bool) {
-        let mut visits = self.visitors.extract_if(from..=from, |_, it| it.compared.index == index);
-        let mut compared = visits.next().map(|(_, visitor)| visitor.compared);
-        if let Some(offer) = self.open.get_mut(&index) {
-            offer.awaited.remove(&from);
-            compared = Some(offer.compared);
+        let mut ended =
+            self.participants.extract_if(from..=from, |_, it| it.compared.index == index);
+        let mut compared = ended.next().map(|(_, participant)| participant.compared);
+        if let Some(shared) = self.open.get_mut(&index) {
+            shared.awaited.remove(&from);
+            compared = Some(shared.compared);
         }
         if is_equal && let Some(compared) = compared {
             self.equal.insert(from, compared);
@@ -242,12 +252,13 @@ impl Offers {
         self.equal.clear();
     }
 
-    /// A follower that restarts repeats calls, and numbers its questions anew. So the offers end for it.
+    /// A follower that restarts repeats calls, and numbers its questions anew. So no open checkpoint is
+    /// shared with that follower any more.
     pub(super) fn peer_lost(&mut self, id: ReplicaId) {
         self.equal.remove(&id);
-        self.visitors.remove(&id);
-        for offer in self.open.values_mut() {
-            offer.awaited.remove(&id);
+        self.participants.remove(&id);
+        for shared in self.open.values_mut() {
+            shared.awaited.remove(&id);
         }
     }
 
@@ -259,11 +270,11 @@ impl Offers {
     pub(super) fn turn(
         &mut self,
         is_sound: bool,
-        circumstances: Circumstances<'_>,
+        status: LocalStatus<'_>,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> bool {
-        let Circumstances { reported, unstored_index, is_disk_nearly_full, .. } = circumstances;
+        let LocalStatus { reported, unstored_index, is_disk_nearly_full, .. } = status;
         let now = facts.now();
         let last_begun = *self.last_begun.get_or_insert(now);
         if !is_sound || !is_source(reported, facts) {
@@ -273,26 +284,28 @@ impl Offers {
             *self = Self { last_begun: Some(last_begun), equal, ..Self::default() };
             return false;
         }
-        self.visitors.retain(|_, visitor| {
-            let since = if is_disk_nearly_full { visitor.offered_at } else { visitor.asked_at };
+        self.participants.retain(|_, participant| {
+            let since =
+                if is_disk_nearly_full { participant.shared_at } else { participant.asked_at };
             now < since + VIEW_TIMEOUT
         });
-        self.open.retain(|index, Offer { stage, awaited, .. }| match stage {
-            OfferStage::Saving if unstored_index.is_none_or(|first| first > *index) => {
-                let refusal = PeerMessage::Copies(CopyMessage::NoOffer(*index));
+        self.open.retain(|index, SharedCheckpoint { stage, awaited, .. }| match stage {
+            SharingStage::Saving if unstored_index.is_none_or(|first| first > *index) => {
+                let refusal = PeerMessage::Copies(CopyMessage::NotShared(*index));
                 actions.send_to_each(awaited.iter().copied(), &refusal);
                 false
             }
-            OfferStage::Saving | OfferStage::Opening => true,
-            OfferStage::Open { since, .. } => {
-                let is_there =
-                    |id: &ReplicaId| facts.is_reachable(*id) || facts.pulses.of(*id).is_some();
+            SharingStage::Saving | SharingStage::Opening => true,
+            SharingStage::Open { since, .. } => {
+                let is_there = |id: &ReplicaId| {
+                    facts.is_reachable(*id) || facts.health_reports.of(*id).is_some()
+                };
                 now < *since + VIEW_TIMEOUT && awaited.iter().any(is_there)
             }
         });
         let is_due = facts.is_serving_leader()
             && now >= last_begun + facts.config.compare_interval
-            && self.has_news(circumstances, facts);
+            && self.has_news(status, facts);
         if is_due {
             self.last_begun = Some(now);
         }
@@ -300,18 +313,18 @@ impl Offers {
     }
 
     /// Whether a follower has steps that no comparison covers, or a partial checkpoint is due.
-    fn has_news(&self, circumstances: Circumstances<'_>, facts: Facts<'_>) -> bool {
+    fn has_news(&self, status: LocalStatus<'_>, facts: Facts<'_>) -> bool {
         // A checkpoint would only prolong the pause of an upgrade.
         if !facts.has_repairs() || !facts.machine.has_worker() || facts.machine.state().is_paused()
         {
             return false;
         }
-        if self.open.values().any(|offer| matches!(offer.stage, OfferStage::Saving)) {
+        if self.open.values().any(|shared| matches!(shared.stage, SharingStage::Saving)) {
             return false;
         }
         let step = facts.machine.steps().last_step();
         // Only a comparison makes a partial checkpoint, and a single replica needs those, too.
-        if circumstances.cannot_save && step > self.last_step {
+        if status.cannot_save && step > self.last_step {
             return true;
         }
         let is_covered = |id| self.equal.get(&id).is_some_and(|compared| compared.step == step);

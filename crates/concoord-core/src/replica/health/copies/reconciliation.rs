@@ -1,4 +1,5 @@
-//! A follower's *visit* to the leader's state at one checkpoint: a comparison, a repair, or both.
+//! A *reconciliation* is what a follower does with one checkpoint that the leader shares: it compares its
+//! own copy with that checkpoint, repairs its copy from there, or does both.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,13 +21,13 @@ use crate::replica::events::{Action, StoreAction};
 /// A request or a question is repeated after this time.
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
 
-pub(super) struct Visit {
+pub(super) struct Reconciliation {
     pub(super) source: ReplicaId,
     pub(super) index: u64,
     term: u64,
-    stage: VisitStage,
+    stage: ReconciliationStage,
     /// The summaries of the leader, and when they have arrived.
-    offer: Option<(Summaries, Duration)>,
+    summaries: Option<(Summaries, Duration)>,
     own: OwnCheckpoint,
     /// The number of the last question.
     questions: u64,
@@ -34,8 +35,8 @@ pub(super) struct Visit {
     sent_at: Duration,
 }
 
-enum VisitStage {
-    /// It waits for the offer, and for the checkpoint of this replica.
+enum ReconciliationStage {
+    /// It waits for the leader's summaries, and for the checkpoint of this replica.
     Waiting,
     Comparing(Walking),
     /// It waits until the store has finished its last write.
@@ -53,7 +54,7 @@ enum Walking {
     Asking(Walk, CopyQuestion),
 }
 
-/// The checkpoint of this replica at the index of the visit.
+/// The checkpoint of this replica at the index of the reconciliation.
 enum OwnCheckpoint {
     Unstored,
     Opening(WrittenKeys),
@@ -62,22 +63,22 @@ enum OwnCheckpoint {
     Used,
 }
 
-/// The end of a part of a visit.
-pub(super) enum VisitEnd {
+/// The end of a part of a reconciliation.
+pub(super) enum StageEnd {
     Compared(Vec<DifferentRecord>),
     Patched(Checkpoint),
     PatchedPartly(NamedChanges),
     Written(Snapshot),
 }
 
-impl Visit {
+impl Reconciliation {
     pub(super) const fn new(source: ReplicaId, (index, term): (u64, u64), now: Duration) -> Self {
         Self {
             source,
             index,
             term,
-            stage: VisitStage::Waiting,
-            offer: None,
+            stage: ReconciliationStage::Waiting,
+            summaries: None,
             own: OwnCheckpoint::Unstored,
             questions: 0,
             sent_at: now,
@@ -85,7 +86,7 @@ impl Visit {
     }
 
     pub(super) const fn is_waiting(&self) -> bool {
-        matches!(self.stage, VisitStage::Waiting)
+        matches!(self.stage, ReconciliationStage::Waiting)
     }
 
     /// Whether the store of this replica has yet to get the checkpoint.
@@ -94,23 +95,23 @@ impl Visit {
     }
 
     pub(super) const fn holds_store(&self) -> bool {
-        !matches!(self.stage, VisitStage::Waiting | VisitStage::Comparing(_))
+        !matches!(self.stage, ReconciliationStage::Waiting | ReconciliationStage::Comparing(_))
     }
 
     pub(super) const fn is_writing(&self) -> bool {
-        matches!(self.stage, VisitStage::Writing(_))
+        matches!(self.stage, ReconciliationStage::Writing(_))
     }
 
-    /// Returns when the offer has arrived.
-    pub(super) fn offered_at(&self) -> Option<Duration> {
-        self.offer.as_ref().map(|(_, at)| *at)
+    /// Returns when the leader's summaries have arrived.
+    pub(super) fn shared_at(&self) -> Option<Duration> {
+        self.summaries.as_ref().map(|(_, at)| *at)
     }
 
-    pub(super) fn set_offer(&mut self, summaries: Summaries, now: Duration) {
-        self.offer.get_or_insert((summaries, now));
+    pub(super) fn set_summaries(&mut self, summaries: Summaries, now: Duration) {
+        self.summaries.get_or_insert((summaries, now));
     }
 
-    /// The store has a checkpoint at the index of the visit, or that has ended as `partial`.
+    /// The store has a checkpoint at the index of the reconciliation, or that has ended as `partial`.
     pub(super) fn handle_checkpoint(
         &mut self,
         partial: Option<PartialCheckpoint>,
@@ -131,7 +132,7 @@ impl Visit {
         tolerated: &mut Tolerated,
         actions: &mut Actions,
     ) -> bool {
-        let Some((leader, _)) = &self.offer else { return false };
+        let Some((leader, _)) = &self.summaries else { return false };
         let OwnCheckpoint::Open(view, written) = &mut self.own else { return false };
         let written = std::mem::take(written);
         let view = view.clone();
@@ -140,44 +141,46 @@ impl Visit {
         let hosted: BTreeSet<_> = names.filter(|name| *name != TABLE).cloned().collect();
         let tolerated = std::mem::take(tolerated);
         let comparison = Comparison::new(view, leader.clone(), hosted, written, tolerated);
-        self.stage = VisitStage::Comparing(Walking::InStore);
+        self.stage = ReconciliationStage::Comparing(Walking::InStore);
         self.run(Task::Advance(Walk::Comparison(Box::new(comparison)), None), actions);
         true
     }
 
-    /// Whether a repair is possible now: the offer has arrived, and a partial one was compared.
+    /// Whether a repair is possible now: the leader's summaries have arrived, and a partial checkpoint was compared.
     pub(super) fn can_repair(&self) -> bool {
-        let Some((leader, _)) = &self.offer else { return false };
+        let Some((leader, _)) = &self.summaries else { return false };
         !is_partial(leader) || matches!(self.own, OwnCheckpoint::Compared(_))
     }
 
-    /// Begins the repair, which must be [possible](Visit::can_repair).
+    /// Begins the repair, which must be [possible](Reconciliation::can_repair).
     pub(super) fn begin_repair(&mut self, actions: &mut Actions) {
         let own = std::mem::replace(&mut self.own, OwnCheckpoint::Used);
-        let is_offer_partial = self.offer.as_ref().is_some_and(|(leader, _)| is_partial(leader));
+        let is_source_partial =
+            self.summaries.as_ref().is_some_and(|(leader, _)| is_partial(leader));
         match own {
             // The worker will be patched, and has what was compared.
-            OwnCheckpoint::Compared(view) if is_offer_partial => self.repair(view, actions),
+            OwnCheckpoint::Compared(view) if is_source_partial => self.repair(view, actions),
             OwnCheckpoint::Unstored
             | OwnCheckpoint::Opening(_)
             | OwnCheckpoint::Open(..)
             | OwnCheckpoint::Compared(_)
-            | OwnCheckpoint::Used => self.stage = VisitStage::Holding,
+            | OwnCheckpoint::Used => self.stage = ReconciliationStage::Holding,
         }
     }
 
     fn repair(&mut self, own: View, actions: &mut Actions) {
-        let (leader, _) = self.offer.clone().expect("a repair begins after the offer");
+        let (leader, _) =
+            self.summaries.clone().expect("a repair begins after the summaries have arrived");
         let is_partial = is_partial(&leader);
         let repair = Repair::new(own, self.index, self.term, leader, is_partial);
-        self.stage = VisitStage::Repairing(Walking::InStore);
+        self.stage = ReconciliationStage::Repairing(Walking::InStore);
         self.run(Task::Advance(Walk::Repair(Box::new(repair)), None), actions);
     }
 
     /// Opens the tables to repair once the store is idle, and repeats what may have been lost.
     pub(super) fn turn(&mut self, is_store_writing: bool, now: Duration, actions: &mut Actions) {
-        if matches!(self.stage, VisitStage::Holding) && !is_store_writing {
-            self.stage = VisitStage::Opening;
+        if matches!(self.stage, ReconciliationStage::Holding) && !is_store_writing {
+            self.stage = ReconciliationStage::Opening;
             self.run(Task::Open(None), actions);
         }
         if now >= self.sent_at + REPEAT_AFTER {
@@ -190,38 +193,38 @@ impl Visit {
         self.sent_at = now;
         let Self { index, questions: number, .. } = *self;
         let message = match &self.stage {
-            VisitStage::Comparing(Walking::Asking(_, question))
-            | VisitStage::Repairing(Walking::Asking(_, question)) => {
+            ReconciliationStage::Comparing(Walking::Asking(_, question))
+            | ReconciliationStage::Repairing(Walking::Asking(_, question)) => {
                 CopyMessage::Question { index, number, question: question.clone() }
             }
-            VisitStage::Waiting if self.offer.is_none() => CopyMessage::Request(index),
+            ReconciliationStage::Waiting if self.summaries.is_none() => CopyMessage::Request(index),
             // The own store may work for minutes, and the leader must keep its view meanwhile.
-            VisitStage::Comparing(Walking::InStore)
-            | VisitStage::Holding
-            | VisitStage::Opening
-            | VisitStage::Repairing(Walking::InStore) => CopyMessage::Request(index),
-            VisitStage::Waiting | VisitStage::Writing(_) => return,
+            ReconciliationStage::Comparing(Walking::InStore)
+            | ReconciliationStage::Holding
+            | ReconciliationStage::Opening
+            | ReconciliationStage::Repairing(Walking::InStore) => CopyMessage::Request(index),
+            ReconciliationStage::Waiting | ReconciliationStage::Writing(_) => return,
         };
         actions.send(self.source, PeerMessage::Copies(message));
     }
 
-    pub(super) fn handle_view(&mut self, view: View, actions: &mut Actions) -> Option<VisitEnd> {
+    pub(super) fn handle_view(&mut self, view: View, actions: &mut Actions) -> Option<StageEnd> {
         let Self { index, term, .. } = *self;
         match (&self.stage, &mut self.own) {
-            (VisitStage::Waiting, OwnCheckpoint::Opening(written)) => {
+            (ReconciliationStage::Waiting, OwnCheckpoint::Opening(written)) => {
                 self.own = OwnCheckpoint::Open(view, std::mem::take(written));
             }
-            (VisitStage::Opening, _) => self.repair(view, actions),
-            (VisitStage::Writing(state), _) => {
+            (ReconciliationStage::Opening, _) => self.repair(view, actions),
+            (ReconciliationStage::Writing(state), _) => {
                 let content = Content::Tables(view);
-                return Some(VisitEnd::Written(Snapshot {
+                return Some(StageEnd::Written(Snapshot {
                     index,
                     term,
                     state: state.clone(),
                     content,
                 }));
             }
-            _ => unreachable!("a visit waits for each view that it opens"),
+            _ => unreachable!("a reconciliation waits for each view that it opens"),
         }
         None
     }
@@ -233,7 +236,7 @@ impl Visit {
         tolerated: &mut Tolerated,
         now: Duration,
         actions: &mut Actions,
-    ) -> Option<VisitEnd> {
+    ) -> Option<StageEnd> {
         match step {
             WalkStep::Busy(walk) => self.run(Task::Advance(walk, None), actions),
             WalkStep::Ask(walk, question) => {
@@ -243,12 +246,12 @@ impl Visit {
             }
             WalkStep::Compared(different, now_tolerated) => {
                 *tolerated = now_tolerated;
-                return Some(VisitEnd::Compared(different));
+                return Some(StageEnd::Compared(different));
             }
-            WalkStep::PatchedPartly(changes) => return Some(VisitEnd::PatchedPartly(changes)),
+            WalkStep::PatchedPartly(changes) => return Some(StageEnd::PatchedPartly(changes)),
             WalkStep::Patched(checkpoint) => {
-                self.stage = VisitStage::Writing(checkpoint.state.clone());
-                return Some(VisitEnd::Patched(checkpoint));
+                self.stage = ReconciliationStage::Writing(checkpoint.state.clone());
+                return Some(StageEnd::Patched(checkpoint));
             }
         }
         None
@@ -266,11 +269,13 @@ impl Visit {
 
     const fn walking(&mut self) -> Option<&mut Walking> {
         match &mut self.stage {
-            VisitStage::Comparing(walking) | VisitStage::Repairing(walking) => Some(walking),
-            VisitStage::Waiting
-            | VisitStage::Holding
-            | VisitStage::Opening
-            | VisitStage::Writing(_) => None,
+            ReconciliationStage::Comparing(walking) | ReconciliationStage::Repairing(walking) => {
+                Some(walking)
+            }
+            ReconciliationStage::Waiting
+            | ReconciliationStage::Holding
+            | ReconciliationStage::Opening
+            | ReconciliationStage::Writing(_) => None,
         }
     }
 
