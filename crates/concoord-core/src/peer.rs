@@ -151,15 +151,6 @@ pub struct WorkerHealth {
     pub steps_run: u64,
 }
 
-impl WorkerHealth {
-    /// A smaller lag is normal.
-    pub(crate) const JITTER: Duration = Duration::from_millis(200);
-
-    pub(crate) fn keeps_up(&self) -> bool {
-        self.behind < Self::JITTER
-    }
-}
-
 /// Messages by which a follower compares its copy with the leader's, and repairs it. Each index is that
 /// of a [`Command::Compare`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -51,6 +51,7 @@ mod start;
 mod status;
 mod upgrades;
 mod witness;
+mod worker_lag;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -556,10 +557,10 @@ impl Replica {
     }
 
     fn tick(&mut self) {
-        let Self { base, actions, requests, health, copies, upgrades, .. } = self;
+        let Self { base, actions, requests, health, copies, .. } = self;
         base.clock.tick();
         base.consensus.tick();
-        health.measure(requests.oldest_hosted_read(), upgrades.has_missed_last(), base.facts());
+        health.measure(requests.oldest_hosted_read(), base.facts());
         health.measure_store(self.snapshots.stalled_at(), base.now());
         let disk_needs = self.snapshots.disks().own_needs();
         health.compare_hosts(disk_needs, base.facts(), actions);

@@ -6,8 +6,7 @@
 //! The replica owns three components from this folder:
 //!
 //! - [`Health`] finds the problems of this replica. `fitness` compares its host with the others, and
-//!   `surroundings` watches its links and its clock. `worker_lag` has the fixed limit of a worker, which
-//!   also applies if no other one is faster.
+//!   `surroundings` watches its links and its clock. [`worker_lag`] has the thresholds for a slow worker.
 //! - [`Verdicts`] decides about units that hang or crash the worker.
 //! - [`Copies`] compares the hosted objects between replicas, and repairs a follower whose objects or
 //!   whose worker are of no use. `divergence_check` describes how it compares their answers.
@@ -18,7 +17,6 @@ mod divergence_check;
 mod fitness;
 mod surroundings;
 mod verdicts;
-mod worker_lag;
 
 use std::time::Duration;
 
@@ -32,14 +30,11 @@ use concoord_protocol::quota::Refusing;
 use concoord_protocol::view::{ReplicaId, Role, View};
 use tracing::Level;
 
-pub(crate) use self::copies::{
-    Copies, CopyAction, FoundDifference, LocalStatus, PlannedChange, Pressure,
-};
+pub(crate) use self::copies::{Copies, CopyAction, FoundDifference, LocalStatus, PlannedChange};
 pub(crate) use self::divergence::Lineage;
 use self::fitness::{DiskState, Fitness, are_all_disks_slow};
 use self::surroundings::Surroundings;
 pub(crate) use self::verdicts::Verdicts;
-use self::worker_lag::WorkerLag;
 use crate::format::entry::Command;
 use crate::peer::{HealthProblem, HealthReport, PeerMessage};
 use crate::raft::Candidacy;
@@ -48,6 +43,7 @@ use crate::replica::events::{Action, NamedStep};
 use crate::replica::readiness::{NotReady, Problem, ReportedProblems};
 use crate::replica::space::disks::OwnNeeds;
 use crate::replica::witness;
+use crate::replica::worker_lag::{self, Pressure, WorkerLag};
 
 /// How often a replica reports a problem. A leader then also tries to transfer leadership.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
@@ -57,9 +53,6 @@ const UNFIT_LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// How long a worker that has failed alone is reported. Its repair takes only seconds.
 const FAILURE_MEMORY: Duration = Duration::from_hours(24);
-
-/// A replica whose worker or log is so far behind the others is not ready. Until then, its clients wait.
-const READY_BEHIND_MAX: Duration = Duration::from_secs(3);
 
 /// The time limit of a checkpoint, as a multiple of the limit of a write to the log.
 const STORE_FACTOR: u32 = 10;
@@ -81,7 +74,10 @@ pub(crate) struct Health {
     lacks_space_until: Duration,
     /// Only at the leader: uncommitted entries.
     uncommitted: Backlog,
-    worker: WorkerLag,
+    lag: WorkerLag,
+    missing_worker: Option<MissingWorker>,
+    /// The last report of a leader about its worker.
+    leader_progress: Option<LeaderProgress>,
     fitness: Fitness,
     surroundings: Surroundings,
     /// What the disk has no space for.
@@ -94,6 +90,21 @@ pub(crate) struct Health {
     has_reported_serving: bool,
     /// Whether a new worker is loading the code of a snapshot. That may fail.
     is_loading_code: bool,
+}
+
+/// No worker can be started.
+struct MissingWorker {
+    reason: ExternalError,
+    since: Duration,
+    /// Whether only another state helps: no worker can reach the present one.
+    is_unrecoverable: bool,
+}
+
+/// The worker of `leader` has run all steps up to `step`.
+#[derive(Clone, Copy)]
+struct LeaderProgress {
+    leader: ReplicaId,
+    step: u64,
 }
 
 /// A problem that this replica has reported.
@@ -173,12 +184,7 @@ pub(crate) enum RecoveryAction {
 
 impl Health {
     /// Measures all delays. `oldest_read` is the first unfinished read in the worker.
-    pub(crate) fn measure(
-        &mut self,
-        oldest_read: Option<u64>,
-        has_missed_upgrade: bool,
-        facts: Facts<'_>,
-    ) {
+    pub(crate) fn measure(&mut self, oldest_read: Option<u64>, facts: Facts<'_>) {
         let now = facts.now();
         let consensus = facts.consensus;
         self.unpersisted.update(consensus.oldest_unpersisted(), now);
@@ -186,7 +192,7 @@ impl Health {
         let first_uncommitted =
             if has_uncommitted { Some(consensus.commit_index() + 1) } else { None };
         self.uncommitted.update(first_uncommitted, now);
-        self.worker.measure(oldest_read, has_missed_upgrade, facts);
+        self.lag.measure(oldest_read, facts);
         self.rate.update(facts.machine.state().calls, now);
     }
 
@@ -202,7 +208,7 @@ impl Health {
             facts.health_reports.of(id).is_some() && self.reported.of(id, facts.now()).is_none()
         };
         let has_healthy_voter = facts.other_voters_with_objects().any(is_healthy);
-        self.fitness.measure(self.disk_state(facts.now()), has_healthy_voter, facts);
+        self.fitness.measure(&self.lag, self.disk_state(facts.now()), has_healthy_voter, facts);
         self.surroundings.measure(facts, actions);
     }
 
@@ -224,11 +230,11 @@ impl Health {
 
     /// Call it in each turn.
     pub(crate) fn watch_steps(&mut self, facts: Facts<'_>) {
-        self.fitness.watch_steps(facts);
+        self.fitness.watch_steps(&self.lag, facts);
     }
 
     pub(crate) const fn set_reading(&mut self, read: Option<CallId>) {
-        self.fitness.set_reading(read);
+        self.lag.set_reading(read);
     }
 
     pub(crate) fn want_health_report(&mut self, to: ReplicaId) {
@@ -262,7 +268,11 @@ impl Health {
             committed: facts.consensus.commit_index(),
             write_time: self.fitness.write_time(self.disk_state(facts.now())),
             disk_needs: self.disk_needs.expected,
-            worker: if has_worker { Some(self.fitness.worker_health(facts)) } else { None },
+            worker: if has_worker {
+                Some(self.fitness.worker_health(&self.lag, facts))
+            } else {
+                None
+            },
             agreed_ms: facts.clock.agreed_host_ms(),
         }
     }
@@ -280,7 +290,7 @@ impl Health {
             agreed_ms: facts.clock.agreed_ms(),
             clock_ahead_ms: facts.clock.own_ahead_ms(),
             entry_ms: facts.machine.state().time_ms,
-            worker_behind: self.fitness.worker_behind(),
+            worker_behind: self.lag.time(),
         }
     }
 
@@ -320,7 +330,10 @@ impl Health {
 
     /// The process was paused until now, and maybe its worker too: measures all times from now on.
     pub(crate) fn reset(&mut self, now: Duration) {
-        self.worker.reset(now);
+        self.lag.reset(now);
+        if let Some(missing) = &mut self.missing_worker {
+            missing.since = now;
+        }
         self.fitness.reset(now);
         self.surroundings.reset();
         self.unstored.reset(now);
@@ -358,7 +371,7 @@ impl Health {
         if facts.now() < self.lacks_space_until {
             return Some(Problem::NoSpace);
         }
-        if let Some(missing) = self.worker.missing() {
+        if let Some(missing) = &self.missing_worker {
             return Some(Problem::NoWorker(missing.reason.clone()));
         }
         let log_delay = self.unpersisted.age(facts.now());
@@ -369,8 +382,8 @@ impl Health {
         if store_delay > STORE_FACTOR * facts.config.disk_timeout {
             return Some(Problem::SlowDisk(store_delay));
         }
-        let lag = self.worker.lag(facts).map(Problem::SlowWorker);
-        lag.or_else(|| self.fitness.fault().cloned().map(Problem::Unfit))
+        let overdue = self.lag.overdue_for(facts).map(Problem::SlowWorker);
+        overdue.or_else(|| self.fitness.fault().cloned().map(Problem::Unfit))
     }
 
     /// Reports a problem of this replica to the others. Returns it if this replica should
@@ -463,6 +476,10 @@ impl Health {
         self.reported.forget(id);
     }
 
+    pub(crate) const fn lag(&self) -> &WorkerLag {
+        &self.lag
+    }
+
     /// Returns the problems of the other members.
     pub(crate) const fn reported(&self) -> &ReportedProblems {
         &self.reported
@@ -528,8 +545,8 @@ impl Health {
         match problem {
             Problem::SlowWorker(_) => has_better(),
             Problem::Unfit(_) => {
-                self.fitness.log_behind(facts.now()) >= READY_BEHIND_MAX
-                    || self.fitness.worker_behind() >= READY_BEHIND_MAX && has_better()
+                self.fitness.log_behind(facts.now()) >= worker_lag::NOT_READY
+                    || self.lag.time() >= worker_lag::NOT_READY && has_better()
             }
             Problem::Diverged(_)
             | Problem::Repairing
@@ -570,47 +587,55 @@ impl Health {
 
     /// The worker must restore a snapshot, which replaces all unfinished calls.
     pub(crate) fn begin_restore(&mut self, now: Duration) {
-        self.worker.begin_restore(now);
+        self.lag.begin_restore(now);
     }
 
     /// The worker has restored the snapshot.
     pub(crate) fn end_restore(&mut self) {
-        self.worker.end_restore();
+        self.lag.end_restore();
+        self.missing_worker.take_if(|missing| missing.is_unrecoverable);
     }
 
     /// Records why no worker can be started, or `None` once one runs.
     pub(crate) fn set_missing_worker(&mut self, reason: Option<ExternalError>, now: Duration) {
-        self.worker.set_missing(reason, now);
+        let since = self.missing_worker.as_ref().map_or(now, |missing| missing.since);
+        self.missing_worker =
+            reason.map(|reason| MissingWorker { reason, since, is_unrecoverable: false });
+    }
+
+    /// No worker can be started until this replica gets another state.
+    fn set_unrecoverable(&mut self, reason: ExternalError, now: Duration) {
+        self.missing_worker = Some(MissingWorker { reason, since: now, is_unrecoverable: true });
     }
 
     /// The migration for a committed upgrade has failed here. This replica must install the
     /// migrated state of a peer, unless a retry succeeds.
     pub(crate) fn handle_failed_migration(&mut self, reason: ExternalError, now: Duration) {
-        if !self.worker.is_restoring() {
-            self.worker.set_unrecoverable(reason, now);
+        if !self.lag.is_restoring() {
+            self.set_unrecoverable(reason, now);
         }
     }
 
     /// A member reports that its worker has run all steps up to that one.
     pub(crate) const fn set_worker_progress(&mut self, of: ReplicaId, step: u64) {
-        self.worker.set_peer_progress(of, step);
+        self.leader_progress = Some(LeaderProgress { leader: of, step });
     }
 
     /// Whether no worker runs, and none can be started for now.
     pub(crate) const fn lacks_worker(&self) -> bool {
-        self.worker.missing().is_some()
+        self.missing_worker.is_some()
     }
 
     /// Whether no worker can reach the present state.
     pub(crate) fn is_worker_stuck(&self) -> bool {
-        self.worker.missing().is_some_and(|missing| missing.is_unrecoverable)
+        self.missing_worker.as_ref().is_some_and(|missing| missing.is_unrecoverable)
     }
 
     /// No worker could load the state that this replica has got. Returns false if it has never served:
     /// then it is probably set up wrongly, and must stop.
     pub(crate) fn handle_failed_restore(&mut self, reason: ExternalError, now: Duration) -> bool {
-        self.worker.end_restore();
-        self.worker.set_unrecoverable(reason, now);
+        self.lag.end_restore();
+        self.set_unrecoverable(reason, now);
         self.is_loading_code = false;
         self.has_reported_serving
     }
@@ -631,7 +656,7 @@ impl Health {
         copies: &Copies,
         facts: Facts<'_>,
     ) -> Option<RecoveryAction> {
-        let missing = self.worker.missing()?;
+        let missing = self.missing_worker.as_ref()?;
         if facts.is_serving_leader() || facts.has_repairs() {
             return None;
         }
@@ -652,7 +677,8 @@ impl Health {
             return None;
         }
         // Calls may have run only here.
-        if self.worker.progress_of(leader).is_none_or(|step| step < facts.machine.last_run()) {
+        let progress = self.leader_progress.filter(|progress| progress.leader == leader);
+        if progress.is_none_or(|progress| progress.step < facts.machine.last_run()) {
             return None;
         }
         let is_waited_for =
@@ -663,10 +689,10 @@ impl Health {
     /// Workers fail at a step that can't be skipped: its reply may have reached the client.
     pub(crate) fn handle_stuck_worker(&mut self, now: Duration) {
         // If the worker is about to get another state, this does not matter.
-        if !self.worker.is_restoring() {
+        if !self.lag.is_restoring() {
             let reason = "each crashes at a call that has run before; a snapshot of another \
                           replica solves this, or a restart with more memory";
-            self.worker.set_unrecoverable(reason.into(), now);
+            self.set_unrecoverable(reason.into(), now);
         }
     }
 }

@@ -21,6 +21,7 @@ impl Replica {
             let Self { base, actions, snapshots, health, copies, .. } = self;
             let status = LocalStatus {
                 reported: health.reported(),
+                lag: health.lag(),
                 pressure: pressure(snapshots.disks().is_own_log_growing(), base.facts()),
                 is_worker_stuck: health.is_worker_stuck(),
                 stored_index: snapshots.stored_index(),

@@ -87,7 +87,6 @@ use crate::replica::events::CodeAction;
 #[derive(Default)]
 pub(crate) struct Upgrades {
     preparation: Option<Preparation>,
-    has_missed_last: bool,
 }
 
 /// The two parts of a migration.
@@ -115,9 +114,7 @@ impl Upgrades {
     /// snapshot.
     pub(crate) fn prepare(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         let Some(migration) = facts.machine.pending_upgrade() else {
-            if let Some(Preparation { stage, results, .. }) = self.preparation.take() {
-                self.has_missed_last = stage != Stage::Pause || !results.contains_key(&facts.id());
-            }
+            self.preparation = None;
             return;
         };
         let (id, state) = (migration.id, facts.machine.state());
@@ -143,11 +140,6 @@ impl Upgrades {
         let deadline = facts.now().saturating_add(timeout);
         self.preparation =
             Some(Preparation { id, stage, deadline, results, spared: BTreeSet::new() });
-    }
-
-    /// Whether the last upgrade has ended before this replica had prepared for it.
-    pub(crate) const fn has_missed_last(&self) -> bool {
-        self.has_missed_last
     }
 
     /// A snapshot has replaced the hosted objects, which cancels their migration. Starts it again

@@ -25,6 +25,7 @@ const LAYERS: &[&str] = &[
     "replica::base",
     "replica::witness",
     "replica::peer_problems",
+    "replica::worker_lag",
     "replica::space",
     "replica::requests",
     "replica::peers",

@@ -75,7 +75,6 @@ use tracing::Level;
 use self::differences::Differences;
 pub(crate) use self::differences::FoundDifference;
 use self::follower::Follower;
-pub(crate) use self::follower::Pressure;
 use self::handover::Handover;
 pub(crate) use self::handover::PlannedChange;
 use self::reconciliation::StageEnd;
@@ -88,6 +87,7 @@ use crate::raft::Pace;
 use crate::reconcile::{FinishedJob, PartialCheckpoint, TaskResult, WrittenKeys};
 use crate::replica::base::{Actions, Facts, Phase};
 use crate::replica::readiness::{Problem, ReportedProblems};
+use crate::replica::worker_lag::{Pressure, WorkerLag};
 
 #[derive(Default)]
 pub(crate) struct Copies {
@@ -125,6 +125,7 @@ pub(crate) enum CopyAction {
 #[derive(Clone, Copy)]
 pub(crate) struct LocalStatus<'a> {
     pub(crate) reported: &'a ReportedProblems,
+    pub(crate) lag: &'a WorkerLag,
     pub(crate) pressure: Pressure,
     /// Whether no worker can reach the present state.
     pub(crate) is_worker_stuck: bool,

@@ -7,28 +7,24 @@
 //! | fault | evidence |
 //! | --- | --- |
 //! | the worker is behind | another one had run the next steps seconds ago |
-//! | the worker is slow | steps take three times as long there as at one that keeps up. A leader is never behind, since it admits only what it can run |
+//! | the worker is slow | steps take three times as long there as at one that keeps up. A slow leader is rarely behind, since it admits only what it can run |
 //! | the disk is slow | its last writes all took four times as long as any recent one elsewhere |
 //! | the disk is full | it has no room for writes, and another one has |
 //! | the log is behind | the next entries were committed seconds ago |
 //!
-//! The others don't run the reads of this worker. So their time does not count, and the worker gets as long
-//! again to catch up. After a start, it has more to do than the others. So its load counts only once it has
-//! caught up.
+//! [`worker_lag`] measures how far the worker is behind. After a start, a worker has more to do than the others.
+//! So its load counts only once it has caught up.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use concoord_protocol::activity::WorkerReport;
-use concoord_protocol::call::CallId;
 use concoord_protocol::host::HostFault;
 use concoord_protocol::quota::Refusing;
 
 use crate::peer::{HealthReport, WorkerHealth};
 use crate::replica::base::Facts;
-
-/// A worker or log has a fault if it is so far behind.
-const BEHIND: Duration = Duration::from_secs(2);
+use crate::replica::worker_lag::{self, LagTimer, WorkerLag};
 
 /// The share of its time that a worker spends on steps is a moving average over about this time.
 const LOAD_TIME: Duration = Duration::from_secs(2);
@@ -66,12 +62,8 @@ const PROBATION: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct Fitness {
-    steps: Chase,
-    log: Chase,
-    /// The read that the worker is running.
-    reading: Option<CallId>,
-    /// The lag that reads explain. A read adds its time twice, so that the worker can catch up.
-    excused: Duration,
+    /// Its targets are the commit indexes of the other voters.
+    log: LagTimer,
     measured_at: Duration,
     /// Whether the worker has been level with those that are heard, since this replica started or returned.
     has_caught_up: bool,
@@ -168,41 +160,13 @@ pub(super) struct DiskState {
     pub(super) needs: Refusing,
 }
 
-/// Measures for how long this replica has lacked an index that another one had.
-#[derive(Default)]
-struct Chase(VecDeque<Goal>);
-
 struct Goal {
     index: u64,
     since: Duration,
 }
 
-impl Chase {
-    /// Bounds the memory of a replica that does not advance at all.
-    const GOALS_MAX: usize = 10_000;
-
-    /// `best` is the index of the fastest replica that is still there.
-    fn update(&mut self, reached: u64, best: u64, now: Duration) {
-        if reached >= best {
-            return self.0.clear();
-        }
-        while self.0.pop_front_if(|goal| goal.index <= reached).is_some() {}
-        if self.0.back().is_none_or(|last| last.index < best) && self.0.len() < Self::GOALS_MAX {
-            self.0.push_back(Goal { index: best, since: now });
-        }
-    }
-
-    fn behind(&self, now: Duration) -> Duration {
-        self.0.front().map_or(Duration::ZERO, |goal| now.saturating_sub(goal.since))
-    }
-}
-
 /// Measurements.
 impl Fitness {
-    pub(super) const fn set_reading(&mut self, read: Option<CallId>) {
-        self.reading = read;
-    }
-
     pub(super) fn add_report(&mut self, report: &WorkerReport) {
         let other_work = report.busy.saturating_sub(report.stepping);
         self.load.stepping += report.stepping.div_duration_f32(LOAD_TIME);
@@ -210,7 +174,7 @@ impl Fitness {
     }
 
     /// Call it in each turn.
-    pub(super) fn watch_steps(&mut self, facts: Facts<'_>) {
+    pub(super) fn watch_steps(&mut self, lag: &WorkerLag, facts: Facts<'_>) {
         let now = facts.now();
         let applied = facts.consensus.applied_index();
         let finished = facts.machine.steps().finished(applied);
@@ -219,7 +183,7 @@ impl Fitness {
         {
             self.load.waiting += now.saturating_sub(goal.since).div_duration_f32(LOAD_TIME);
         }
-        if self.reading.is_some() {
+        if lag.reading().is_some() {
             self.load.awaited = None;
         } else if finished < applied {
             self.load.awaited.get_or_insert(Goal { index: finished + 1, since: now });
@@ -235,25 +199,28 @@ impl Fitness {
 
     /// The process was paused until now, and maybe its worker too.
     pub(super) fn reset(&mut self, now: Duration) {
-        let Self { reading, has_caught_up, .. } = *self;
+        let Self { has_caught_up, .. } = *self;
         let Excess { leader_ignores_light_until, .. } = self.excess;
         let excess = Excess { leader_ignores_light_until, ..Excess::default() };
-        *self = Self { reading, has_caught_up, excess, measured_at: now, ..Self::default() };
+        *self = Self { has_caught_up, excess, measured_at: now, ..Self::default() };
     }
 
     /// Call it at each tick. Without `has_healthy_voter`, a fault ends as soon as its evidence does: this
     /// replica may be the best one that is left.
-    pub(super) fn measure(&mut self, disk: DiskState, has_healthy_voter: bool, facts: Facts<'_>) {
+    pub(super) fn measure(
+        &mut self,
+        lag: &WorkerLag,
+        disk: DiskState,
+        has_healthy_voter: bool,
+        facts: Facts<'_>,
+    ) {
         let now = facts.now();
         let passed = now.saturating_sub(std::mem::replace(&mut self.measured_at, now));
         self.load.decay(passed);
         self.writes.retain(|write| now < write.ended_at + WRITE_LIFETIME);
 
-        // The worker can't run what the replica has not applied.
-        let applied = facts.consensus.applied_index();
-        let finished = facts.machine.steps().finished(applied);
-        let best = workers(facts).map(|worker| worker.finished).max().unwrap_or(0);
-        self.steps.update(finished, best.min(applied), now);
+        let finished = facts.machine.steps().finished(facts.consensus.applied_index());
+        let best = worker_lag::finished_elsewhere(facts);
         // The first health report may come from one that is behind, too.
         let is_heard = |id| id == facts.id() || facts.health_reports.of(id).is_some();
         let hears_leader = facts.serving_leader().is_some_and(is_heard);
@@ -262,22 +229,15 @@ impl Fitness {
             self.load = Load::default();
             self.fault.take_if(|(fault, _)| matches!(fault, HostFault::WorkerBehind(_)));
         }
-        if self.steps.behind(now) < WorkerHealth::JITTER {
-            self.excused = Duration::ZERO;
-        } else if self.reading.is_some() {
-            self.excused += 2 * passed;
-        } else {
-            self.excused = self.excused.saturating_sub(passed);
-        }
         let committed = voters(facts).map(|report| report.committed).max().unwrap_or(0);
         self.log.update(facts.consensus.commit_index(), committed, now);
-        if self.log_behind(now) >= BEHIND {
+        if self.log_behind(now) >= worker_lag::FAULT {
             self.has_caught_up = false;
         }
         let load = if self.slowness(facts).is_some() { Some(&self.load) } else { None };
         self.excess.update(load, facts.is_serving_leader(), now);
 
-        match self.observed_fault(disk, facts) {
+        match self.observed_fault(lag, disk, facts) {
             Some(fault) => self.fault = Some((fault, now)),
             None => drop(self.fault.take_if(|(fault, at)| {
                 let may_return = !matches!(fault, HostFault::LogBehind(_));
@@ -286,7 +246,12 @@ impl Fitness {
         }
     }
 
-    fn observed_fault(&self, disk: DiskState, facts: Facts<'_>) -> Option<HostFault> {
+    fn observed_fault(
+        &self,
+        lag: &WorkerLag,
+        disk: DiskState,
+        facts: Facts<'_>,
+    ) -> Option<HostFault> {
         let now = facts.now();
         if disk.needs == Refusing::Writes && has_disk_with_room(facts) {
             return Some(HostFault::FullDisk);
@@ -296,11 +261,11 @@ impl Fitness {
         {
             return Some(HostFault::SlowDisk(quickest));
         }
-        if self.log_behind(now) >= BEHIND {
+        if self.log_behind(now) >= worker_lag::FAULT {
             return Some(HostFault::LogBehind(self.log_behind(now)));
         }
-        if self.worker_behind() >= BEHIND {
-            return Some(HostFault::WorkerBehind(self.worker_behind()));
+        if lag.time() >= worker_lag::FAULT {
+            return Some(HostFault::WorkerBehind(lag.time()));
         }
         if self.excess.has_lasted(now) {
             self.slowness(facts).map(HostFault::SlowWorker)
@@ -324,12 +289,8 @@ impl Fitness {
         self.fault.as_ref().map(|(fault, _)| fault)
     }
 
-    pub(super) fn worker_behind(&self) -> Duration {
-        self.steps.behind(self.measured_at).saturating_sub(self.excused)
-    }
-
     pub(super) fn log_behind(&self, now: Duration) -> Duration {
-        self.log.behind(now)
+        self.log.lag(now)
     }
 
     /// Returns the longest time of the last writes and the present one.
@@ -343,16 +304,15 @@ impl Fitness {
             .or(present)
     }
 
-    pub(super) fn worker_health(&self, facts: Facts<'_>) -> WorkerHealth {
+    pub(super) fn worker_health(&self, lag: &WorkerLag, facts: Facts<'_>) -> WorkerHealth {
         // A worker that waits for entries is idle, but not fast.
-        let behind = self.steps.behind(facts.now()).max(self.log_behind(facts.now()));
-        let is_level = behind < WorkerHealth::JITTER;
+        let is_level = !lag.is_behind() && self.log_behind(facts.now()) < worker_lag::BEHIND;
         let load_percent = (100.0 * self.load.highest()).ceil() as u16;
         WorkerHealth {
             finished: facts.machine.steps().finished(facts.consensus.applied_index()),
-            behind: self.worker_behind(),
+            behind: lag.time(),
             load_percent: if is_level { Some(load_percent) } else { None },
-            reading: self.reading,
+            reading: lag.reading(),
             steps_run: facts.machine.steps().ended(),
         }
     }

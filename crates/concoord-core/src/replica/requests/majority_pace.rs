@@ -17,15 +17,13 @@ use concoord_protocol::view::ReplicaId;
 use super::costs::{BUDGET, Cost};
 use crate::peer::WorkerHealth;
 use crate::replica::base::Facts;
+use crate::replica::worker_lag;
 
 /// The work that the majority may lack, by the estimates for the worker of the leader.
 const WORK_MAX: Duration = BUDGET.saturating_mul(3);
 
 /// Beyond that, each step of the workers that are behind makes room for so many calls.
 const CALLS_PER_STEP: f32 = 0.5;
-
-/// A worker stands still if it has been behind for this time without any progress.
-const STALL_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(super) struct MajorityPace {
@@ -54,7 +52,7 @@ impl MajorityPace {
         while let Some(work) = self.lacking.pop_front_if(|work| work.last_index <= finished) {
             self.sum -= work.time;
         }
-        self.is_behind = slowest.is_some_and(|worker| !worker.keeps_up());
+        self.is_behind = slowest.is_some_and(|worker| worker.behind >= worker_lag::BEHIND);
         let earned = CALLS_PER_STEP * self.progress_since(&earlier);
         if !self.lacks_too_much() {
             self.credit = 0.0;
@@ -67,7 +65,8 @@ impl MajorityPace {
     /// Returns the mean number of steps of the workers that are behind. Those that are about level
     /// overtake each other with each health report, so no single one can set the pace.
     fn progress_since(&self, earlier: &BTreeMap<ReplicaId, WorkerHealth>) -> f32 {
-        let behind = || self.workers.iter().filter(|(_, worker)| !worker.keeps_up());
+        let behind =
+            || self.workers.iter().filter(|(_, worker)| worker.behind >= worker_lag::BEHIND);
         let steps = behind()
             .filter_map(|(id, worker)| worker.steps_run.checked_sub(earlier.get(id)?.steps_run));
         steps.sum::<u64>() as f32 / behind().count().max(1) as f32
@@ -99,7 +98,11 @@ fn running_workers(facts: Facts<'_>) -> BTreeMap<ReplicaId, WorkerHealth> {
     let worker_of = |id| {
         let heard = facts.health_reports.of(id)?;
         let worker = heard.report.worker?;
-        if facts.now() < heard.advanced_at + STALL_TIME { Some((id, worker)) } else { None }
+        if facts.now() < heard.advanced_at + worker_lag::STALLED {
+            Some((id, worker))
+        } else {
+            None
+        }
     };
     facts.other_voters_with_objects().filter_map(worker_of).collect()
 }

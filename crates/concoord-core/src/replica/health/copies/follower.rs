@@ -15,12 +15,11 @@ use crate::raft::Pace;
 use crate::reconcile::{CopyAnswer, PartialCheckpoint, Tolerated, WalkStep, WrittenKeys};
 use crate::replica::base::{Actions, Facts};
 use crate::replica::health::divergence::Divergence;
+use crate::replica::worker_lag::Pressure;
 
-/// A worker *lags* if it is so far behind that of the leader. The leader shares its checkpoint a bit longer.
-const LAG_MAX: Duration = Duration::from_secs(10);
-
-/// The same under [`Pressure::High`].
-const PRESSED_LAG_MAX: Duration = Duration::from_secs(1);
+/// How long a comparison waits for the own checkpoint after the leader has shared its checkpoint. This is
+/// longer than any [`Pressure::repair_lag`], and shorter than the time for which the leader shares.
+const COMPARISON_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// How long the repair of a diverged copy waits for the own checkpoint. The comparison with that names
 /// the objects.
@@ -33,15 +32,6 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 const QUIET_TIME: Duration = Duration::from_mins(2);
-
-/// How much of the memory and the disk the steps take that wait for the worker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Pressure {
-    Low,
-    High,
-    /// More than a leader allows itself. The replica will soon have to refuse entries.
-    Critical,
-}
 
 /// Why a follower needs a repair.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -435,7 +425,7 @@ impl Follower {
             } else if reconciliation.can_repair() {
                 OWN_CHECKPOINT_TIMEOUT
             } else {
-                LAG_MAX
+                COMPARISON_TIMEOUT
             };
             let is_due = reconciliation.lacks_checkpoint()
                 && since_shared.is_some_and(|waited| waited >= patience);
@@ -448,17 +438,14 @@ impl Follower {
             }
             return;
         }
-        let lag_max = match status.pressure {
-            Pressure::Low => LAG_MAX,
-            Pressure::High => PRESSED_LAG_MAX,
-            Pressure::Critical => Duration::ZERO,
-        };
-        let is_overdue = since_shared.is_some_and(|waited| waited >= lag_max);
+        let lag = status.lag.of_entry(reconciliation.index);
+        // Until the leader shares its checkpoint, the leader's worker may be just as late.
+        let is_overdue = since_shared.is_some() && lag >= status.pressure.repair_lag();
         let has_failed = reconciliation.lacks_checkpoint() && !is_coming;
         if is_overdue && !has_run_until(reconciliation.index, facts) {
             self.lags_at = Some(reconciliation.index);
             self.give_up(facts, actions);
-        } else if has_failed || since_shared.is_some_and(|waited| waited >= LAG_MAX) {
+        } else if has_failed || since_shared.is_some_and(|waited| waited >= COMPARISON_TIMEOUT) {
             self.give_up(facts, actions);
         }
     }

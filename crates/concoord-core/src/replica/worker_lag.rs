@@ -1,0 +1,241 @@
+//! Measures how far the worker of this replica lags, and lists what each lag causes.
+//!
+//! All workers run the same steps. The *lag of an entry* is the time since the worker of another voter has
+//! finished that entry, while the worker of this replica has not. The *lag of the worker* is the lag of its
+//! first unfinished entry. So a heavy load that slows all workers equally causes no lag.
+//!
+//! | lag | threshold | action | decided in |
+//! | --- | --- | --- | --- |
+//! | 0.2 s | [`BEHIND`] | The worker is *behind*. Its load is no reference for other workers. If most workers are behind, the leader admits calls at their pace | `fitness`, `majority_pace` |
+//! | 2 s | [`FAULT`] | The host has a fault. The replica hands the leader's role over, campaigns last, and gets no delegated reads | `fitness` |
+//! | 3 s | [`NOT_READY`] | The replica sends its clients away, if another voter has no problem | `health` |
+//! | 3 s behind without progress | [`STALLED`] | The leader no longer keeps the pace of this worker | `majority_pace` |
+//! | 10 s, or less under pressure | [`Pressure::repair_lag`] | A follower takes the leader's state. The lag of a compared entry counts, so a worker that catches up is left alone | `copies::follower` |
+//!
+//! Only this worker runs the reads of this replica. So the time of reads is *excused*: it counts only for a
+//! repair, which must bound the memory whatever the cause is.
+//!
+//! A comparison with other workers can't show that all of them hang, or that the only one does. So the worker
+//! also has a plain timeout: see [`WorkerLag::overdue_for`].
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use concoord_protocol::call::CallId;
+
+use crate::replica::base::Facts;
+
+/// A smaller lag is normal, since the health reports of the other voters arrive at intervals.
+pub(crate) const BEHIND: Duration = Duration::from_millis(200);
+
+/// With this lag, the host has a fault. The same holds for the lag of its log.
+pub(crate) const FAULT: Duration = Duration::from_secs(2);
+
+/// With this lag of its worker or its log, a replica is not ready. With a smaller lag, its clients wait.
+pub(crate) const NOT_READY: Duration = Duration::from_secs(3);
+
+/// A worker has stalled if it has been behind for this time, and has finished no step meanwhile.
+pub(crate) const STALLED: Duration = Duration::from_secs(3);
+
+/// How much memory and disk space the steps take that wait for the worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Pressure {
+    Low,
+    High,
+    /// The steps take more than a leader allows itself. The replica will soon have to refuse entries.
+    Critical,
+}
+
+impl Pressure {
+    /// Returns the lag of a compared entry at which a follower is repaired.
+    pub(crate) const fn repair_lag(self) -> Duration {
+        match self {
+            Self::Low => Duration::from_secs(10),
+            Self::High => Duration::from_secs(1),
+            Self::Critical => Duration::ZERO,
+        }
+    }
+}
+
+/// The lag of the worker of this replica, as of the last tick.
+#[derive(Default)]
+pub(crate) struct WorkerLag {
+    /// Its targets are the entries that the workers of other voters have finished.
+    entries: LagTimer,
+    /// Its targets are the numbers of the steps and reads that this worker has received.
+    received: LagTimer,
+    /// While the worker restores a snapshot: since when the worker has had unfinished work.
+    restoring_since: Option<Duration>,
+    /// The read that the worker is running.
+    reading: Option<CallId>,
+    /// The part of the lag that reads explain. A read adds its time twice, so that the worker can catch up.
+    excused: Duration,
+    measured_at: Duration,
+}
+
+/// Measurements.
+impl WorkerLag {
+    /// Call it at each tick. `oldest_read` is the number of the first unfinished read in the worker.
+    pub(crate) fn measure(&mut self, oldest_read: Option<u64>, facts: Facts<'_>) {
+        let now = facts.now();
+        let passed = now.saturating_sub(self.measured_at);
+        self.measured_at = now;
+
+        // The worker can't run an entry that this replica has not applied.
+        let applied = facts.consensus.applied_index();
+        let finished = facts.machine.steps().finished(applied);
+        self.entries.update(finished, finished_elsewhere(facts).min(applied), now);
+        if !self.is_behind() {
+            self.excused = Duration::ZERO;
+        } else if self.reading.is_some() {
+            self.excused += 2 * passed;
+        } else {
+            self.excused = self.excused.saturating_sub(passed);
+        }
+
+        let (oldest_step, newest) = facts.machine.steps().numbers();
+        let oldest = oldest_step.into_iter().chain(oldest_read).min();
+        let answered = oldest.map_or(newest, |oldest| oldest - 1);
+        self.received.update(answered, newest, now);
+    }
+
+    pub(crate) const fn set_reading(&mut self, read: Option<CallId>) {
+        self.reading = read;
+    }
+
+    /// The worker must restore a snapshot, which replaces all unfinished steps.
+    pub(crate) fn begin_restore(&mut self, now: Duration) {
+        self.restoring_since = self.busy_since().or(Some(now));
+        self.received = LagTimer::default();
+    }
+
+    pub(crate) const fn end_restore(&mut self) {
+        self.restoring_since = None;
+    }
+
+    /// The process was paused until now, and maybe its worker too: measures all times from now on.
+    pub(crate) fn reset(&mut self, now: Duration) {
+        let restoring_since = self.restoring_since.map(|_| now);
+        *self =
+            Self { restoring_since, reading: self.reading, measured_at: now, ..Self::default() };
+    }
+}
+
+/// Results.
+impl WorkerLag {
+    /// Returns the lag of the worker, without the excused time of reads.
+    pub(crate) fn time(&self) -> Duration {
+        self.entries.lag(self.measured_at).saturating_sub(self.excused)
+    }
+
+    /// Whether the worker is behind, even if reads are the cause.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.entries.lag(self.measured_at) >= BEHIND
+    }
+
+    /// Returns the lag of the unfinished entry at that index, including the time of reads.
+    pub(crate) fn of_entry(&self, index: u64) -> Duration {
+        self.entries.lag_of(index, self.measured_at)
+    }
+
+    /// Returns how long the oldest step, read or restore has waited for the worker, if that exceeds
+    /// `worker_timeout`. The replica then acts as it does at [`NOT_READY`]. The timeout is four times
+    /// `--apply-timeout`, which leaves time to find and skip a call that hangs.
+    pub(crate) fn overdue_for(&self, facts: Facts<'_>) -> Option<Duration> {
+        let waited = facts.now().saturating_sub(self.busy_since()?);
+        if waited > facts.config.worker_timeout { Some(waited) } else { None }
+    }
+
+    pub(crate) const fn reading(&self) -> Option<CallId> {
+        self.reading
+    }
+
+    pub(crate) const fn is_restoring(&self) -> bool {
+        self.restoring_since.is_some()
+    }
+
+    /// Returns since when the worker has had its oldest unfinished work.
+    fn busy_since(&self) -> Option<Duration> {
+        self.restoring_since.or_else(|| self.received.since())
+    }
+}
+
+/// Returns the last entry that the worker of any other voter has finished, by the health reports.
+pub(crate) fn finished_elsewhere(facts: Facts<'_>) -> u64 {
+    let voters = facts.view().voters_with_objects();
+    let workers = voters.filter_map(|voter| facts.health_reports.of(voter.id)?.report.worker);
+    workers.map(|worker| worker.finished).max().unwrap_or(0)
+}
+
+/// Measures how long a growing position, such as an index, takes to reach the targets that it is given.
+#[derive(Default)]
+pub(crate) struct LagTimer {
+    /// The targets that are not reached yet, the lowest first.
+    targets: VecDeque<Target>,
+}
+
+struct Target {
+    position: u64,
+    since: Duration,
+}
+
+impl LagTimer {
+    /// Bounds the memory if the position does not advance at all.
+    const TARGETS_MAX: usize = 10_000;
+
+    /// The position is now `reached`, and should be `target`.
+    pub(crate) fn update(&mut self, reached: u64, target: u64, now: Duration) {
+        // The target falls if the replica that has set it is gone.
+        if reached >= target {
+            return self.targets.clear();
+        }
+        while self.targets.pop_front_if(|first| first.position <= reached).is_some() {}
+        let is_new = self.targets.back().is_none_or(|last| last.position < target);
+        if is_new && self.targets.len() < Self::TARGETS_MAX {
+            self.targets.push_back(Target { position: target, since: now });
+        }
+    }
+
+    /// Returns the age of the oldest target that is not reached.
+    pub(crate) fn lag(&self, now: Duration) -> Duration {
+        self.since().map_or(Duration::ZERO, |since| now.saturating_sub(since))
+    }
+
+    /// Returns the age of the first target that includes that position.
+    fn lag_of(&self, position: u64, now: Duration) -> Duration {
+        let first = self.targets.partition_point(|target| target.position < position);
+        // A full list takes no further targets, so its last target stands for all later ones.
+        let target = self.targets.get(first.min(Self::TARGETS_MAX - 1));
+        target.map_or(Duration::ZERO, |target| now.saturating_sub(target.since))
+    }
+
+    fn since(&self) -> Option<Duration> {
+        self.targets.front().map(|target| target.since)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_position_lags_from_the_time_when_it_became_a_target() {
+        let seconds = Duration::from_secs;
+        let mut timer = LagTimer::default();
+        timer.update(0, 10, seconds(1));
+        timer.update(5, 20, seconds(4));
+        let lags = [6, 10, 11, 20, 21].map(|position| timer.lag_of(position, seconds(9)).as_secs());
+        assert_eq!(lags, [8, 8, 5, 5, 0]);
+        timer.update(10, 20, seconds(9));
+        assert_eq!(timer.lag(seconds(9)), seconds(5));
+    }
+
+    #[test]
+    fn position_beyond_a_full_list_of_targets_still_lags() {
+        let mut timer = LagTimer::default();
+        for target in 1..=20_000 {
+            timer.update(0, target, Duration::from_secs(target));
+        }
+        assert!(timer.lag_of(15_000, Duration::from_secs(20_000)) >= Duration::from_secs(5000));
+    }
+}
