@@ -288,6 +288,42 @@ fn role_circles_only_once_in_minutes_if_each_leader_delays_a_few_calls() {
 }
 
 #[test]
+fn role_circles_only_once_in_minutes_if_each_leader_is_slow_under_a_heavy_load() {
+    for seed in few_or_all_seeds(2, 10) {
+        let mut world = three_hosts(seed);
+        let term = world.term();
+        (0..3).for_each(|_| world.add_client(1_000_000));
+        for _ in 0..60 {
+            let leaders = (0..3).filter(|node| world.leads(*node));
+            world.slowness = leaders.map(|node| (node, TENTH_OF_THE_SPEED)).collect();
+            world.run_for(SECOND);
+        }
+        assert!((term + 1..=term + 3).contains(&world.term()), "seed {seed}: {:?}", world.notes);
+    }
+}
+
+/// The pause after a handover must not keep the role at a host that is slow in any role.
+#[test]
+fn slow_host_that_is_elected_during_its_pause_hands_over_again() {
+    for seed in few_or_all_seeds(2, 10) {
+        let mut world = three_hosts(seed);
+        let slow = world.leader();
+        Fault::Worker.cause(&mut world, slow);
+        (0..2).for_each(|_| world.add_client(1_000_000));
+        world.wait_for(12 * SECOND, |world| !world.leads(slow) && world.has_ready_leader());
+        world.run_for(6 * SECOND);
+
+        // Only the slow host gets the last entries, so only that host can be elected.
+        let leader = world.leader();
+        let sound = 3 - slow - leader;
+        world.sever(leader, sound);
+        world.run_for(SECOND / 2);
+        world.crash(leader, End::Killed);
+        world.wait_for(10 * SECOND, |world| world.leads(sound));
+    }
+}
+
+#[test]
 fn large_call_on_a_slow_link_takes_the_time_of_its_transfer() {
     for seed in seeds(20) {
         let mut world = three_hosts(seed);

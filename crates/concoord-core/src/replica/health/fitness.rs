@@ -39,9 +39,9 @@ const SLOW_WORKER_TIME: Duration = Duration::from_secs(2);
 const LIGHT_LOAD: f32 = 0.15;
 const LIGHT_LOAD_TIME: Duration = Duration::from_secs(10);
 
-/// Long waits may come with the role, as under a limit of processor time. So a replica that has handed over
-/// because of a light load does not do that again for this time. Otherwise the role would move all the time.
-const LIGHT_LOAD_PAUSE: Duration = Duration::from_mins(10);
+/// A higher load may come with the leader's role, as under a limit of processor time. So a replica that has
+/// handed over because of its load does not do that again for this time. Otherwise the role would circle.
+const HANDOVER_PAUSE: Duration = Duration::from_mins(10);
 
 /// A worker has caught up if it lacks at most so many entries. A slow one is never quite level.
 const NEAR_ENTRIES: u64 = 32;
@@ -112,38 +112,34 @@ impl Load {
 struct Excess {
     heavy_since: Option<Duration>,
     light_since: Option<Duration>,
-    /// When a light load has last been a fault of this replica as the leader.
-    light_leader_at: Option<Duration>,
-    leader_ignores_light_until: Duration,
+    /// When the load has last been a fault of this replica as the leader.
+    slow_leader_at: Option<Duration>,
+    /// Until this time, the load is no fault while this replica leads.
+    paused_until: Duration,
 }
 
 impl Excess {
     /// `load` is `None` unless it is that much higher now.
     fn update(&mut self, load: Option<&Load>, is_leader: bool, now: Duration) {
+        // The fault outlasts its evidence, so the handover may come that much later.
+        if !is_leader && self.slow_leader_at.take().is_some_and(|at| now <= at + PROBATION) {
+            self.paused_until = now + HANDOVER_PAUSE;
+        }
+        let is_paused = is_leader && now < self.paused_until;
+        let load = if is_paused { None } else { load };
+
         let is_heavy = load.is_some_and(|load| load.lowest() >= SLOW_LOAD);
         self.heavy_since = if is_heavy { self.heavy_since.or(Some(now)) } else { None };
-
         let is_light = load.is_some_and(|load| load.waiting - load.other_work >= LIGHT_LOAD);
-        if !is_leader {
-            // The fault outlasts its evidence, so the handover may come that much later.
-            if self.light_leader_at.take().is_some_and(|at| now <= at + PROBATION) {
-                self.leader_ignores_light_until = now + LIGHT_LOAD_PAUSE;
-            }
-        } else if self.has_light_lasted(now) {
-            self.light_leader_at = Some(now);
+        self.light_since = if is_light { self.light_since.or(Some(now)) } else { None };
+        if is_leader && self.has_lasted(now) {
+            self.slow_leader_at = Some(now);
         }
-        let is_ignored = is_leader && now < self.leader_ignores_light_until;
-        self.light_since =
-            if is_light && !is_ignored { self.light_since.or(Some(now)) } else { None };
     }
 
     fn has_lasted(&self, now: Duration) -> bool {
-        self.has_light_lasted(now)
-            || self.heavy_since.is_some_and(|since| now >= since + SLOW_WORKER_TIME)
-    }
-
-    fn has_light_lasted(&self, now: Duration) -> bool {
         self.light_since.is_some_and(|since| now >= since + LIGHT_LOAD_TIME)
+            || self.heavy_since.is_some_and(|since| now >= since + SLOW_WORKER_TIME)
     }
 }
 
@@ -200,8 +196,8 @@ impl Fitness {
     /// The process was paused until now, and maybe its worker too.
     pub(super) fn reset(&mut self, now: Duration) {
         let Self { has_caught_up, .. } = *self;
-        let Excess { leader_ignores_light_until, .. } = self.excess;
-        let excess = Excess { leader_ignores_light_until, ..Excess::default() };
+        let Excess { paused_until, .. } = self.excess;
+        let excess = Excess { paused_until, ..Excess::default() };
         *self = Self { has_caught_up, excess, measured_at: now, ..Self::default() };
     }
 
