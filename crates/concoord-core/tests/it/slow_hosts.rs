@@ -435,6 +435,26 @@ fn one_slow_follower_holds_nothing_back() {
 }
 
 #[test]
+fn repairs_of_a_host_that_stays_slow_become_rarer() {
+    let mut world = three_hosts(0);
+    let slow = world.follower();
+    world.clients_follow_leader = true;
+    // Each step takes about a second there, and a call comes twice a second.
+    world.slowness.insert(slow, 2000);
+    let client = world.client();
+    let mut repaired_at = Vec::new();
+    for item in 0..1100 {
+        world.call(client, object(&LIST.class, "light"), "append", vec![Value::Int(item)]).unwrap();
+        world.run_for(SECOND / 2);
+        if world.repairs(slow) > repaired_at.len() as u64 {
+            repaired_at.push(world.now / SECOND);
+        }
+    }
+    let [first, second, third] = repaired_at[..] else { panic!("repairs at {repaired_at:?} s") };
+    assert!(second - first >= 119 && third - second >= 239, "repairs at {repaired_at:?} s");
+}
+
+#[test]
 fn planned_stop_hands_the_role_to_the_fittest() {
     for seed in seeds(20) {
         let mut world = three_hosts(seed);

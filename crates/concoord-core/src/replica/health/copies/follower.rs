@@ -33,6 +33,11 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 const QUIET_TIME: Duration = Duration::from_mins(2);
 
+/// The same for the pause between two repairs of a worker that lags. A repair does not make a host faster,
+/// and the start of a new worker costs that host further time.
+const LAG_PAUSE_MIN: Duration = Duration::from_mins(2);
+const LAG_PAUSE_MAX: Duration = Duration::from_mins(30);
+
 /// Why a follower needs a repair.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RepairCause {
@@ -67,7 +72,10 @@ pub(super) struct Follower {
     awaits_comparison: bool,
     /// Whether the last checkpoint that the source has shared was partial.
     is_source_partial: bool,
+    /// Spaces out all repairs. A class that diverges at each call would otherwise keep all replicas busy.
     pacing: Pacing,
+    /// Spaces out the repairs of a worker that lags, while its steps cause no pressure.
+    lag_pacing: Pacing,
     repair_count: u64,
     /// When the last repair of a stuck worker has ended.
     worker_repaired_at: Option<Duration>,
@@ -79,7 +87,7 @@ struct PlannedRepair {
     since: Option<Duration>,
 }
 
-/// Limits the rate of repairs. A class that diverges at each call would otherwise keep all replicas busy.
+/// The pause after a repair, which grows while repairs follow each other.
 #[derive(Default)]
 struct Pacing {
     last_end: Option<Duration>,
@@ -87,18 +95,17 @@ struct Pacing {
 }
 
 impl Pacing {
-    /// A repair has ended after that time, with any result.
-    fn record(&mut self, taken: Duration, facts: Facts<'_>) {
-        let was_quiet = self.last_end.is_none_or(|end| facts.now() > end + self.pause + QUIET_TIME);
-        let doubled = if was_quiet { PAUSE_MIN } else { 2 * self.pause };
-        let longest = PAUSE_MAX.min(4 * facts.config.compare_interval);
-        self.pause = doubled.min(longest).max(taken);
-        self.last_end = Some(facts.now());
+    /// A repair has ended now.
+    fn record(&mut self, shortest: Duration, longest: Duration, now: Duration) {
+        let is_repeated = self.has_ended_within(self.pause + QUIET_TIME, now);
+        let pause = if is_repeated { 2 * self.pause } else { shortest };
+        self.pause = pause.min(longest);
+        self.last_end = Some(now);
     }
 
-    fn allows(&self, pressure: Pressure, now: Duration) -> bool {
-        let pause = if pressure == Pressure::Critical { PAUSE_MIN } else { self.pause };
-        self.last_end.is_none_or(|end| now >= end + pause)
+    /// Whether the last repair has ended less than that time ago.
+    fn has_ended_within(&self, time: Duration, now: Duration) -> bool {
+        self.last_end.is_some_and(|end| now < end + time)
     }
 }
 
@@ -284,7 +291,10 @@ impl Follower {
         );
         actions.note(Level::WARN, text);
         reconciliation.end(true, actions);
-        self.pacing.record(facts.now().saturating_sub(since), facts);
+        self.record_attempt(facts.now().saturating_sub(since), facts);
+        if cause == RepairCause::Lag {
+            self.lag_pacing.record(LAG_PAUSE_MIN, LAG_PAUSE_MAX, facts.now());
+        }
         self.repair_count += 1;
         if cause == RepairCause::StuckWorker {
             self.worker_repaired_at = Some(facts.now());
@@ -314,8 +324,16 @@ impl Follower {
     }
 
     pub(super) fn state_replaced(&mut self) {
-        let Self { source, pacing, repair_count, worker_repaired_at, .. } = std::mem::take(self);
-        *self = Self { source, pacing, repair_count, worker_repaired_at, ..Self::default() };
+        let Self { source, pacing, lag_pacing, repair_count, worker_repaired_at, .. } =
+            std::mem::take(self);
+        *self = Self {
+            source,
+            pacing,
+            lag_pacing,
+            repair_count,
+            worker_repaired_at,
+            ..Self::default()
+        };
     }
 
     fn reconciliation_at(&mut self, index: u64) -> Option<&mut Reconciliation> {
@@ -330,8 +348,15 @@ impl Follower {
         if let Some(PlannedRepair { since: Some(since), .. }) = self.repair {
             self.repair = None;
             self.lags_at = None;
-            self.pacing.record(facts.now().saturating_sub(since).min(PAUSE_MAX), facts);
+            self.record_attempt(facts.now().saturating_sub(since).min(PAUSE_MAX), facts);
         }
+    }
+
+    /// A repair has ended after that time, with any result. The pause after it is at least as long.
+    fn record_attempt(&mut self, taken: Duration, facts: Facts<'_>) {
+        let longest = PAUSE_MAX.min(4 * facts.config.compare_interval);
+        self.pacing.record(PAUSE_MIN, longest, facts.now());
+        self.pacing.pause = self.pacing.pause.max(taken);
     }
 }
 
@@ -366,7 +391,10 @@ impl Follower {
         if let Some(reconciliation) = &mut self.reconciliation {
             reconciliation.turn(status.is_writing, facts.now(), actions);
         }
-        if self.pace() == Pace::Paused || !self.pacing.allows(status.pressure, facts.now()) {
+        let pause =
+            if status.pressure == Pressure::Critical { PAUSE_MIN } else { self.pacing.pause };
+        let is_pausing = self.pacing.has_ended_within(pause, facts.now());
+        if self.pace() == Pace::Paused || is_pausing {
             return false;
         }
         let cause = self.repair_cause(divergence, status, facts);
@@ -402,7 +430,14 @@ impl Follower {
             return Some(RepairCause::Diverged);
         }
         let still_lags = self.lags_at.is_some_and(|index| !has_run_until(index, facts));
-        if still_lags && !self.is_source_partial { Some(RepairCause::Lag) } else { None }
+        // Under pressure, the repair must free memory and disk space, even if the lag will return.
+        let is_pausing = status.pressure == Pressure::Low
+            && self.lag_pacing.has_ended_within(self.lag_pacing.pause, facts.now());
+        if still_lags && !is_pausing && !self.is_source_partial {
+            Some(RepairCause::Lag)
+        } else {
+            None
+        }
     }
 
     /// Decides how a reconciliation continues that waits for the checkpoints.
