@@ -54,7 +54,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use concoord_protocol::call::{Outcome, Refusal};
+use concoord_protocol::call::{CallId, Outcome, Refusal};
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{
     ExportPage, FromWorker, MethodCall, SnapshotId, StepProgress, ToWorker, write_frame,
@@ -489,6 +489,14 @@ impl Journal {
         None
     }
 
+    /// Refuses a read that has hung, or has crashed workers. A read does not change the state, so this
+    /// replica needs no verdict. The returned event makes the other replicas refuse the read, too.
+    fn refuse_read(&mut self, read: CallId, culprit: Culprit) -> Event {
+        self.requests.refuse_read(read);
+        self.record.borrow_mut().forget_read(read);
+        Event::ReadFailed(read, culprit)
+    }
+
     /// Returns an event for the replica if the worker is idle, and its next call must not run. Call it
     /// when there is nothing to send.
     pub fn report_quarantined(&mut self) -> Option<Event> {
@@ -501,12 +509,7 @@ impl Journal {
         }
         let number = self.requests.unsent_calls().first()?.number;
         match id {
-            // A read does not change the state, so this replica can refuse it alone.
-            WorkId::Read(read) => {
-                self.requests.refuse_reads(|call| call.id == read);
-                self.record.borrow_mut().forget_read(read);
-                Some(Event::ReadFailed(read, culprit))
-            }
+            WorkId::Read(read) => Some(self.refuse_read(read, culprit)),
             WorkId::Step(attempt) => {
                 if self.progress.reported == Some(attempt) {
                     return None;
@@ -903,6 +906,12 @@ impl Journal {
         if cause == Cause::Proven && is_final {
             self.failed = true;
             return Some(Event::WorkerStuck);
+        }
+        // The client may repeat the read at another replica before a new worker has started here. So the
+        // others must learn of the read now.
+        if cause == Cause::Proven && is_read {
+            let culprit = self.record.borrow_mut().check(WorkId::Read(mark.call), mark.number)?;
+            return Some(self.refuse_read(mark.call, culprit));
         }
         None
     }

@@ -643,6 +643,10 @@ impl Machine {
         if !state.sessions.contains(call.session) {
             return Some(Outcome::Refused(Refusal::SessionExpired));
         }
+        // The client repeats a read that has ended a worker elsewhere, such as after a change of the leader.
+        if state.containment.counted_reads.contains(&call.id()) {
+            return Some(Outcome::Refused(Refusal::ObjectCrashed));
+        }
         if Operation::of(&call.method) != Some(Operation::GetOutcome) {
             return calls::read(state, &self.objects, call, RESULT_LIMIT);
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 
 use bytes::BytesMut;
+use concoord_protocol::call::CallId;
 use concoord_protocol::limits::LOG_BYTES_MAX;
 use concoord_protocol::message::{
     HostedCall, HostedStep, MethodCall, SnapshotId, StepProgress, ToWorker, write_frame,
@@ -93,6 +94,17 @@ impl RequestList {
         let Some(ToWorker::Read { calls, .. }) = self.all.get_mut(self.sent) else { return };
         for call in calls.iter_mut().filter(|it| it.step.call().is_some_and(&is_refused)) {
             call.step = HostedStep::Skipped;
+        }
+    }
+
+    /// Marks each copy of that read as skipped, in all requests.
+    pub(super) fn refuse_read(&mut self, read: CallId) {
+        for request in &mut self.all {
+            let ToWorker::Read { calls, .. } = request else { continue };
+            for call in calls.iter_mut().filter(|it| it.step.call().is_some_and(|it| it.id == read))
+            {
+                call.step = HostedStep::Skipped;
+            }
         }
     }
 

@@ -25,7 +25,7 @@ const PROBATION_MS: u64 = 600_000;
 const REST_MS: u64 = 10_000;
 const REST_AFTER_TIMEOUT_MS: u64 = 120_000;
 
-/// So many reads are remembered, so that their repetitions don't count.
+/// So many reads are remembered, so that their repetitions are refused, and don't count again.
 const READS_MAX: usize = 16;
 
 /// The limit for the blocks of operators. Each call is compared with them.

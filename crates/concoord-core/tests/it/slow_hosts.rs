@@ -1,5 +1,7 @@
 //! Hosts that are alive, but slow or wrong. They must be no worse than dead ones.
 
+use concoord::Error;
+use concoord_protocol::call::Refusal;
 use concoord_protocol::host::HostFault;
 use concoord_protocol::value::Value;
 
@@ -11,6 +13,7 @@ use crate::sim::{
 use crate::world::checks::HANDOVER_FOR_PAUSES;
 use crate::world::clients::{ClientId, object};
 use crate::world::disk::End;
+use crate::world::unit_times::ReadFailure;
 use crate::world::workers::RecentSteps;
 use crate::world::{Link, Time, World};
 
@@ -467,6 +470,37 @@ fn planned_stop_hands_the_role_to_the_fittest() {
         world.leave(leader);
         world.run_for(3 * SECOND);
         assert!(world.leads(3 - leader - slow) && world.term() == term + 1);
+    }
+}
+
+/// While its new worker starts, the leader lags and hands over. The client then repeats the read.
+#[test]
+fn read_that_ends_a_worker_does_not_follow_the_role_if_workers_start_slowly() {
+    // A crash needs a second one as proof. Until then, the read may reach each leader.
+    let failures = [(ReadFailure::Hang, 1), (ReadFailure::Crash, 6)];
+    for (seed, (failure, ends_max)) in seeds(20).flat_map(|seed| failures.map(|it| (seed, it))) {
+        let mut world = three_hosts(seed);
+        world.clients_follow_leader = true;
+        world.unit_times.read_failure = Some(failure);
+        world.unit_times.start = 6 * SECOND;
+        let list = || object(&LIST.class, "light");
+        let reader = world.client();
+        let writer = world.client();
+        world.call(writer, list(), "append", vec![Value::Int(0)]).unwrap();
+        let term = world.term();
+
+        let read = world.submit(reader, list(), "length", vec![]);
+        world.wait_for(5 * SECOND, |world| count(world, "read ended a worker") > 0);
+        for item in 1..60 {
+            world.submit(writer, list(), "append", vec![Value::Int(item)]);
+            world.run_for(SECOND / 2);
+        }
+        assert!(world.term() > term, "seed {seed}: the leader has kept its role");
+        let result = world.result(read);
+        let is_refused = matches!(result, Some(Err(Error::Refusal(Refusal::ObjectCrashed))));
+        assert!(is_refused, "seed {seed}, {failure:?}: {result:?}");
+        let ends = count(&world, "read ended a worker");
+        assert!(ends <= ends_max, "seed {seed}, {failure:?}: {ends} workers have ended");
     }
 }
 

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use concoord_core::journal::{CrashRecord, Evidence, EvidenceWriter};
+use concoord_core::replica::Event;
 use concoord_protocol::message::{FromWorker, HostedCall, ToWorker};
 use concoord_protocol::value::{Arguments, Value};
 use concoord_test::fake_worker;
@@ -35,7 +36,17 @@ pub(crate) struct UnitTimes {
     pub(crate) hanging_percent: u64,
     /// How long a new process loads objects, in its first append.
     pub(crate) loading: Time,
+    /// How each read ends its process, if reads do.
+    pub(crate) read_failure: Option<ReadFailure>,
+    /// How much longer than usual a new process takes to start.
+    pub(crate) start: Time,
     of_items: BTreeMap<i64, Time>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadFailure {
+    Hang,
+    Crash,
 }
 
 /// The evidence and the last externalized step.
@@ -83,6 +94,7 @@ impl World {
     /// Marks the next step, and lets some of its time pass. Breaks with that time, or with `None` at its
     /// time limit. Continues if the step can end now.
     pub(super) fn spend_time(&mut self, node: usize) -> ControlFlow<Option<Time>> {
+        self.spend_time_in_failing_read(node)?;
         let worker = &mut self.nodes[node].worker;
         let Some(ToWorker::Apply { calls, .. }) = worker.process.requests.front() else {
             worker.journal.observe(None, Duration::ZERO);
@@ -119,6 +131,30 @@ impl World {
             self.record("slow unit ended");
         }
         ControlFlow::Continue(())
+    }
+
+    /// The same as [`Self::spend_time`], if the next request has a read that fails.
+    fn spend_time_in_failing_read(&mut self, node: usize) -> ControlFlow<Option<Time>> {
+        let worker = &mut self.nodes[node].worker;
+        let (Some(failure), Some(ToWorker::Read { calls, .. })) =
+            (self.unit_times.read_failure, worker.process.requests.front())
+        else {
+            return ControlFlow::Continue(());
+        };
+        let Some(read) = calls.iter().find(|read| read.step.call().is_some()) else {
+            return ControlFlow::Continue(());
+        };
+        let mark = fake_worker::mark(read);
+        let id = mark.call;
+        let has_timed_out =
+            worker.journal.observe(Some(mark), Duration::from_micros(OBSERVE_INTERVAL));
+        if has_timed_out || failure == ReadFailure::Crash {
+            self.record("read ended a worker");
+            self.post(node, Event::Reading(None));
+            return ControlFlow::Break(None);
+        }
+        self.post(node, Event::Reading(Some(id)));
+        ControlFlow::Break(Some(OBSERVE_INTERVAL))
     }
 
     fn draw_time(&mut self, call: &HostedCall) -> Time {

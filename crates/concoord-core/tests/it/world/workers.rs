@@ -332,7 +332,7 @@ impl World {
         let worker = &mut self.nodes[node].worker;
         let (table, event) = (worker.process.table(), worker.journal.worker_ended());
         worker.crashes += 1;
-        worker.starts_at = self.now + self.random.below(20_000);
+        worker.starts_at = self.now + self.unit_times.start + self.random.below(20_000);
         self.start_process(node, table);
         self.deliver_from_journal(node, event);
     }
