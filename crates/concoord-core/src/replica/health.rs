@@ -492,6 +492,15 @@ impl Health {
 
     /// Returns the reason why calls would not be answered now; `None` if they would.
     pub(crate) fn not_ready(&self, copies: &Copies, facts: Facts<'_>) -> Option<NotReady> {
+        let reason = self.why_not_ready(copies, facts);
+        debug_assert!(
+            reason.is_some() || copies.problem().is_none(),
+            "a replica that has diverged, or is being repaired, serves no client"
+        );
+        reason
+    }
+
+    fn why_not_ready(&self, copies: &Copies, facts: Facts<'_>) -> Option<NotReady> {
         if let Some(reason) = facts.phase.not_ready() {
             return Some(reason);
         }

@@ -341,7 +341,15 @@ impl Copies {
                 }
                 None
             }
-            StageEnd::Patched(checkpoint) => Some(CopyAction::Write(checkpoint)),
+            StageEnd::Patched(checkpoint) => {
+                debug_assert!(self.is_repairing(), "only a repair changes the store");
+                debug_assert_eq!(
+                    checkpoint.index,
+                    facts.consensus.applied_index(),
+                    "a repair replaces the state by another state at the same index"
+                );
+                Some(CopyAction::Write(checkpoint))
+            }
             StageEnd::PatchedPartly(changes) => {
                 // Each replica has its own list of the types in a table.
                 let has_changes =
@@ -398,7 +406,15 @@ impl Copies {
         }
         let is_sound = !must_stop && !matches!(facts.phase, Phase::Leaving { rejoin: Some(_) });
         let is_due_as_source = self.shared.turn(is_sound, status, facts, actions);
+        debug_assert!(
+            !must_stop || self.shared.is_empty(),
+            "a diverged replica shares no checkpoint"
+        );
         let is_due_as_follower = self.follower.turn(&self.divergence, status, facts, actions);
+        debug_assert!(
+            !is_due_as_source || facts.is_serving_leader(),
+            "only the leader proposes comparisons at intervals"
+        );
         if is_due_as_source || is_due_as_follower || self.handover.take_proposal_due() {
             return Some(CopyAction::Propose(Command::Compare));
         }

@@ -258,6 +258,7 @@ impl DivergenceCheck {
 
     /// Returns messages for the replicas that have diverged at that index.
     fn judge(&mut self, me: ReplicaId, index: u64, replicas: &Replicas) -> Vec<Outgoing> {
+        debug_assert!(!self.has_diverged(), "a diverged replica judges no other one");
         let Some(round) = self.rounds.iter().find(|round| round.index == index) else {
             return Vec::new();
         };

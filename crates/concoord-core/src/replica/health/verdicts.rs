@@ -249,6 +249,13 @@ impl Verdicts {
             }
         }
 
+        debug_assert!(facts.is_serving_leader(), "only the leader decides");
+        debug_assert!(has_failed(facts.id()), "the leader has quarantined the attempt itself");
+        debug_assert!(
+            facts.machine.last_run() < attempt.step,
+            "the leader skips no step that it has externalized"
+        );
+
         // The last culprit counts, since some worker has got past each of the earlier places.
         let culprits = with_objects(view).filter_map(|id| self.culprit_at(id, attempt));
         let culprit = culprits.max_by_key(|culprit| culprit.place)?;

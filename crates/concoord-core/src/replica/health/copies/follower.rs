@@ -342,6 +342,10 @@ impl Follower {
 
     /// Ends the reconciliation without a result. The entries that have waited for it are applied.
     fn give_up(&mut self, facts: Facts<'_>, actions: &mut Actions) {
+        debug_assert!(
+            !self.is_replacing_state(),
+            "a repair can't be given up once its checkpoint is being written"
+        );
         if let Some(reconciliation) = self.reconciliation.take() {
             reconciliation.end(false, actions);
         }
@@ -370,10 +374,19 @@ impl Follower {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> bool {
+        debug_assert!(
+            self.pace() != Pace::Paused || self.reconciliation.is_some(),
+            "entries wait only while a reconciliation can end the wait"
+        );
+        debug_assert!(
+            !self.holds_store() || self.pace() == Pace::Paused,
+            "only a repair keeps checkpoints from the store"
+        );
         if self.is_replacing_state() {
             return false;
         }
         self.source = source(status, facts);
+        debug_assert_ne!(self.source, Some(facts.id()), "a replica is not its own source");
         if self
             .reconciliation
             .as_ref()

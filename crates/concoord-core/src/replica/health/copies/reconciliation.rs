@@ -154,6 +154,10 @@ impl Reconciliation {
 
     /// Begins the repair, which must be [possible](Reconciliation::can_repair).
     pub(super) fn begin_repair(&mut self, actions: &mut Actions) {
+        debug_assert!(
+            self.can_repair(),
+            "a repair needs the summaries, and a partial one a comparison"
+        );
         let own = std::mem::replace(&mut self.own, OwnCheckpoint::Used);
         let is_source_partial =
             self.summaries.as_ref().is_some_and(|(leader, _)| is_partial(leader));

@@ -89,6 +89,11 @@ impl SharedCheckpoints {
         }
     }
 
+    /// Whether no follower can read a checkpoint of this replica.
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty() && self.participants.is_empty()
+    }
+
     /// Whether the checkpoint at that index must be shared once the store has it.
     pub(super) fn awaits(&self, index: u64) -> bool {
         self.open.get(&index).is_some_and(|shared| matches!(shared.stage, SharingStage::Saving))
