@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from depot import Parcel, UnknownParcelError
-from released.readings import DAY, HOSTED, NAMES, Gateway, Objects, read_all, text
+from released.readings import DAY, HOSTED, NAMES, VERSION, Gateway, Objects, read_all, text
 from released.stored_data import KEEP_SESSIONS, Stored, recorded_by
 from support.cluster import PATIENCE_SECONDS
 from support.paths import CLASSES
@@ -66,23 +66,19 @@ def test_backup_is_exported_as_it_is_after_the_conversion(stored):
         assert [it.get("value") for it in new[key]] == [it.get("value") for it in lines], key
 
 
-def test_data_folders_have_every_value_before_and_after_the_version_is_raised(stored):
+def test_data_folders_have_every_value_with_two_replicas_and_with_three(stored):
     stored.use_stored_python()
-    # Replica 0 was killed. While replica 2 is away, the cluster version stays.
+    # Replica 0 was killed. Replica 2 is away, so the other two raise the cluster version alone.
     stored.serve([0, 1], *KEEP_SESSIONS)
     gateway = stored.open_gateway()
     check_values(stored, gateway)
     shipped = Objects(stored.session(), "last").Depot.contents()["shipped"]
     assert text([parcel.id for parcel in shipped]) == RECORDED["last_shipped"]
-    assert stored.compare()["version"] == 1
-    assert stored.status()["quotas"] is None
+    assert stored.compare()["version"] == VERSION
     show = "objects", "show", "depot.Depot", NAMES[0], "-b", stored.bootstrap
-    assert "timer" not in stored.output(*show)
     assert stored.output(*show, "--state", "--path", "<timers>.0.method") == "'_reminded'\n"
-    assert stored.run("quota", "-b", stored.bootstrap).returncode == 8
 
     stored.serve([2], *KEEP_SESSIONS)
-    stored.await_raised_version()
     quotas = stored.until(lambda: stored.status()["quotas"])
     assert 0 < quotas["memory"]["used"] < quotas["memory"]["quota"]
     check_values(stored, gateway)
@@ -234,12 +230,9 @@ def test_backup_gains_a_class(stored):
 
 def check_values(stored: Stored, gateway: Gateway) -> None:
     values = read_all(stored.session(), gateway)
-    expected = RECORDED["values"]
     # From version 2 on, the description of a hosted object has its parked calls and its holders.
-    if values["Depot in-log: described.parked"] != "0":
-        assert stored.status()["version"] > 1
-        added = re.compile(r"(Depot|Schedule|RateLimiter) .*described\.(parked|holders|waiters)")
-        expected = {place: it for place, it in expected.items() if not added.match(place)}
+    added = re.compile(r"(Depot|Schedule|RateLimiter) .*described\.(parked|holders|waiters)")
+    expected = {place: it for place, it in RECORDED["values"].items() if not added.match(place)}
     assert {place: values.get(place) for place in expected} == expected
 
 

@@ -16,8 +16,8 @@
 //!    requests again.
 //! 3. If checkpoints have been partial since, it gets the changes of the last one (`last_partial`).
 //!
-//! In version 1 the journal keeps a dump of all objects instead, and gets a newer one when the
-//! requests become too many (`version1`).
+//! A log of version 1 begins with a dump of all objects. The journal keeps that dump and all later requests,
+//! until the checkpoint that raises the version.
 //!
 //! # Invariants
 //!
@@ -47,7 +47,6 @@ mod progress;
 mod request_list;
 #[cfg(test)]
 mod tests;
-mod version1;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -70,7 +69,6 @@ pub use self::last_partial::{LastPartial, PartialChanges, PartialWriter};
 pub use self::progress::UnexpectedAnswer;
 use self::progress::{Awaited, Progress};
 use self::request_list::{LoggedStep, RequestList, state_id};
-use self::version1::DumpSchedule;
 use crate::peer::StepReport;
 use crate::reconcile::PartialCheckpoint;
 use crate::replica::{Event, NamedStep, SavedChanges, WorkerAction};
@@ -110,7 +108,6 @@ pub struct Journal {
     last_partial: Rc<RefCell<LastPartial>>,
     /// Whether the replica waits for [`Event::Restored`].
     is_restoring: bool,
-    dumps: DumpSchedule,
     /// The last work on the state at which a worker has crashed.
     crashed_work: Option<StateWork>,
     /// The place of the object whose saving has hung in `crashed_work`.
@@ -200,14 +197,11 @@ impl Journal {
                     version,
                     calls,
                 });
-                return self.dumps.request_if_due(version, &mut self.requests);
             }
             WorkerAction::Read { time_ms, rewound_ms, version, calls } => {
                 self.requests.push(ToWorker::Read { time_ms, rewound_ms, version, calls });
             }
-            WorkerAction::Snapshot(id) => self.requests.push(ToWorker::Snapshot(id)),
             WorkerAction::Checkpoint(id, version) => {
-                self.dumps.cancel();
                 self.requests.push(ToWorker::Checkpoint(id, version));
             }
             WorkerAction::Restore(state) => self.restore(StartingState::Dump(state)),
@@ -268,7 +262,6 @@ impl Journal {
             self.progress.is_invalid = true;
         }
         self.is_restoring = true;
-        self.dumps.cancel();
 
         // Earlier crashes say nothing about the new state.
         self.crashed_work = None;
@@ -515,9 +508,9 @@ impl Journal {
                     return None;
                 }
                 self.progress.reported = Some(attempt);
-                if !self.requests.step(number)?.has_verdicts() {
-                    return Some(Event::CallCrashed(number));
-                }
+                // A step without units is skipped as a whole, and causes no penalty.
+                let has_units = self.requests.step(number)?.has_units();
+                let culprit = if has_units { culprit } else { Culprit::default() };
                 Some(Event::VerdictNeeded(number, StepReport { attempt, culprit: Some(culprit) }))
             }
         }
@@ -584,7 +577,7 @@ impl Journal {
     /// Holds back the answers from a slow step on, if the other replicas may still skip that step.
     fn hold(&mut self, number: u64) -> Option<Event> {
         let step = self.requests.step(number)?;
-        if !step.has_verdicts() || number <= self.delivered || self.requests.is_skipped(number) {
+        if !step.has_units() || number <= self.delivered || self.requests.is_skipped(number) {
             return None;
         }
         self.progress.held = Some(step.attempt.step);
@@ -731,6 +724,7 @@ impl Journal {
             self.apply_timeout.saturating_mul(FINAL_STEP_FACTOR)
         } else if record.restrictions().has_short_limit(&mark.unit)
             && !self.requests.is_retried(mark.number)
+            && self.requests.step(mark.number).is_none_or(LoggedStep::has_units)
         {
             let needed = record.longest_run(&mark.unit).saturating_mul(LONGEST_RUN_FACTOR);
             needed.clamp(self.short_limit(), self.apply_timeout)
@@ -738,15 +732,6 @@ impl Journal {
             self.apply_timeout
         }
     }
-}
-
-/// The state of a worker.
-#[derive(Debug)]
-pub struct SavedState {
-    /// What it has written.
-    pub bytes: Bytes,
-    /// See [`concoord_protocol::message::Written::has_sets`].
-    pub has_sets: bool,
 }
 
 /// What a worker writes to pipes: the changes of a checkpoint, an export, or a dump.
@@ -823,31 +808,20 @@ impl Journal {
         self.exported.take()
     }
 
-    /// Handles the export or the dump with that id, or the reason why there is none. Returns an
-    /// event for the replica if there is one.
-    pub fn receive_state(
-        &mut self,
-        id: SnapshotId,
-        result: Result<SavedState, ExternalError>,
-    ) -> Option<Event> {
+    /// Handles the export with that id, or the reason why there is none. A checkpoint of version 1 also
+    /// writes a dump, which nobody needs: only its reloading of the objects matters.
+    pub fn receive_state(&mut self, id: SnapshotId, result: Result<Bytes, ExternalError>) {
         // The state may have been restored since. Then nobody needs this one.
-        if self.requests.sent_state_request(id).is_none() || self.progress.is_invalid {
-            return None;
+        if self.requests.sent_state_request(id).is_some() && !self.progress.is_invalid {
+            self.end_state(id, result);
         }
-        self.end_state(id, result)
     }
 
-    fn end_state(
-        &mut self,
-        id: SnapshotId,
-        result: Result<SavedState, ExternalError>,
-    ) -> Option<Event> {
-        let SnapshotId::Export(number) = id else { return self.end_dump(id, result) };
+    fn end_state(&mut self, id: SnapshotId, result: Result<Bytes, ExternalError>) {
         self.requests.remove_snapshot(id);
-        if number == self.last_export {
-            self.exported = Some(result.map(|state| state.bytes));
+        if id == SnapshotId::Export(self.last_export) {
+            self.exported = Some(result);
         }
-        None
     }
 }
 
@@ -896,9 +870,9 @@ impl Journal {
         let is_final = self.record.borrow().is_in_final_step(mark);
         let is_read = mark.attempt.is_none();
         // The step is gone if a state was restored since.
-        let can_skip_unit = is_read || self.requests.step(mark.number)?.has_verdicts();
-        // If the unit can't be skipped, the replica may have to discard its state. One timeout is not
-        // enough for that, so it counts like a crash.
+        let can_skip_unit = is_read || self.requests.step(mark.number)?.has_units();
+        // One timeout counts only like a crash if much is at stake. A final step costs the replica its
+        // state. A step without units may have been answered: releases before 2.2 kept no record of that.
         let is_proof = self.has_timed_out() && can_skip_unit && !is_final;
         let ending = if is_proof { WorkerEnd::Timeout } else { WorkerEnd::Crash };
         let was_slow = self.progress.age > self.short_limit();
@@ -967,8 +941,8 @@ impl Journal {
     fn give_up(&mut self, work: StateWork) -> Option<Event> {
         let reason = match work {
             StateWork::Snapshot(id) => {
-                return self
-                    .end_state(id, Err("the worker crashes when it saves its state".into()));
+                self.end_state(id, Err("the worker crashes when it saves its state".into()));
+                return None;
             }
             // The replica must decide: without this checkpoint, its sets would iterate differently from
             // those of replicas that complete it.

@@ -77,13 +77,13 @@ use self::quota_state::Quotas;
 use self::recorder::Recorder;
 pub(crate) use self::records::TABLE;
 use self::records::{Loading, Saving};
-use self::session::{Admission, CallStatus};
+use self::session::Admission;
 pub(crate) use self::state::State;
 use crate::builtin;
 use crate::classes::Classes;
 use crate::error::{MissingClass, RestoreError};
 use crate::format::durable::{Content, Snapshot};
-use crate::format::entry::{Command, StepId, Times};
+use crate::format::entry::{Command, Times};
 
 /// The classes that a replica starts with. A new cluster has these. A replica of an existing cluster
 /// gets the default class and the code from there.
@@ -559,11 +559,6 @@ impl Machine {
         Some(due.max(self.state.containment.rest_until_ms))
     }
 
-    /// Returns how a step of the worker ended here.
-    pub(crate) fn call_status(&self, step: StepId) -> CallStatus {
-        self.steps.status(&self.state, step)
-    }
-
     /// Returns the last step up to which the worker has run all steps. All replicas count steps
     /// alike.
     pub(crate) fn last_run(&self) -> u64 {
@@ -600,11 +595,6 @@ impl Machine {
                 .interface_for_client(&call.object.class)
                 .is_some_and(|it| it.is_read_only(&call.method)),
         }
-    }
-
-    /// Whether the cluster version has this operation.
-    pub(crate) fn has_operation(&self, operation: Operation) -> bool {
-        !version1::lacks(&self.state, operation)
     }
 
     /// Returns the kind of access that a call needs.

@@ -38,9 +38,9 @@ pub enum PeerMessage {
     Removed(View),
     /// Clients of these sessions were active at the sender.
     ActiveSessions(Vec<SessionId>),
-    /// This call has crashed the worker of the sender twice.
+    /// Up to version 2, and ignored: this call has crashed the worker of the sender twice.
     CallCrashed(StepId),
-    /// This call has run at the sender.
+    /// Up to version 2, and ignored: this call has run at the sender.
     CallRan(StepId),
     /// For the leader: a request of an operator. The sender repeats it until it has applied the
     /// change, or the operator has disconnected.
@@ -51,8 +51,7 @@ pub enum PeerMessage {
     ReplicatedIndex(u64),
     /// The sender has this problem and should not lead.
     Unhealthy(HealthProblem),
-    /// From the leader to a replica without a worker: the worker of the leader has run all steps up
-    /// to this one.
+    /// Up to version 3, and ignored: the worker of the leader has run all steps up to this one.
     WorkerProgress(u64),
     /// A message of the divergence check, within this recovery epoch and
     /// [fork](concoord_protocol::view::ForkPoint::id).
@@ -61,7 +60,7 @@ pub enum PeerMessage {
     Prepared(UpgradeId, Result<(), ExternalError>),
     /// For the leader: the sender has migrated its objects in the background, or has failed to.
     Migrated(UpgradeId, Result<(), ExternalError>),
-    /// The store of the sender had this digest at the checkpoint with this index and term.
+    /// Up to version 3, and ignored: the digest of all tables at the checkpoint with this index and term.
     StoreDigest((u64, u64), u64),
     /// A message about a checkpoint that crashes a worker.
     Checkpoint(CheckpointMessage),
@@ -85,8 +84,8 @@ pub enum PeerMessage {
     Copies(CopyMessage),
     /// The problem that the sender has reported has ended.
     Healthy,
-    /// As [`PeerMessage::StoreDigest`], for the table of the state machine alone. The last number is the
-    /// digest of the hosted answers, on which some of its keys depend.
+    /// The digest of the state machine's table at the checkpoint with this index and term. The last number
+    /// is the digest of the hosted answers, on which some keys of that table depend.
     MachineDigest((u64, u64), u64, u64),
     /// How the host of the sender is doing.
     Health(Box<HealthReport>),
@@ -243,7 +242,7 @@ pub enum DivergenceMessage {
         /// The digest.
         digest: u64,
     },
-    /// From the leader: the receiver has diverged. That replica has the reference digest.
+    /// Up to version 3, and ignored: the receiver has diverged from that replica.
     Diverged(ReplicaId),
     /// Asks for the latest answers.
     List,

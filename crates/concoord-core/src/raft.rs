@@ -57,6 +57,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use concoord_protocol::limits::ENTRY_FULL_BYTES;
+use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, ReplicaId, View};
 use raft_rs::eraftpb::{ConfState, Entry, Message, MessageType};
 use raft_rs::{ProgressState, RawNode, SnapshotStatus, StateRole, Storage};
@@ -299,7 +300,7 @@ impl Consensus {
         let id = self.id();
         let applied = self.applied_index();
         let mut log = std::mem::take(self.node.mut_store());
-        log.withdraw(Audience::Replicas);
+        log.offers.withdraw(Audience::Replicas);
         log.members = ConfState { voters: vec![id.0], ..ConfState::default() };
         log.hard_state.term = term;
         log.hard_state.vote = id.0;
@@ -364,8 +365,8 @@ impl Consensus {
         self.tick_disk_log();
         // Only a leader sends snapshots, to peers that lag behind its log.
         if !self.is_leader() || !self.has_peer_behind_log() {
-            self.node.mut_store().withdraw(Audience::Replicas);
-            self.node.mut_store().withdraw(Audience::Witnesses);
+            self.node.mut_store().offers.withdraw(Audience::Replicas);
+            self.node.mut_store().offers.withdraw(Audience::Witnesses);
         }
         self.tick_early_election();
         self.reset_election_timeout();
@@ -496,6 +497,16 @@ impl Consensus {
                 Change::Add(_) | Change::Update(_) | Change::RaiseVersion(_) => false,
             },
         )
+    }
+
+    /// Returns the highest cluster version in the entries that are not applied yet, if any raises it.
+    pub(crate) fn pending_version(&self) -> Option<Version> {
+        let changes = self.node.store().tail(self.applied_index()).filter_map(change_of);
+        changes
+            .filter_map(|change| {
+                if let Change::RaiseVersion(version) = change { Some(version) } else { None }
+            })
+            .max()
     }
 
     /// Deletes uncommitted changes of the members from the log, with all entries after them. A

@@ -63,7 +63,6 @@ use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{
     AdminRequest, Answer, ClientHello, PeerHello, Purpose, Request, StepProgress, Welcome,
 };
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, ReplicaId, View};
 use concoord_store::{StoreError, Summaries};
 use tracing::Level;
@@ -188,8 +187,7 @@ impl Replica {
             Event::Welcomed(address, welcome) => self.handle_welcome(&address, &welcome),
             Event::Found(addresses) => self.peers.handle_found_addresses(addresses, base.facts()),
             Event::Done(done, due) => self.handle_progress(done, due),
-            Event::WorkerAvailable(result) => health.set_missing_worker(result.err(), base.now()),
-            Event::CallCrashed(number) => self.handle_call_crash(number),
+            Event::WorkerAvailable(result) => health.set_missing_worker(result.err()),
             Event::VerdictNeeded(number, report) => {
                 verdicts.await_verdict(number, report, base.now());
                 let recovery = verdicts.report(base.facts(), actions);
@@ -197,21 +195,15 @@ impl Replica {
             }
             Event::Abstained(report) => Verdicts::report_abstention(report, base.facts(), actions),
             Event::ReadFailed(read, culprit) => {
-                if let Some(penalty) = base.machine.state().penalty_for(read, culprit) {
-                    requests.enqueue(penalty);
-                }
+                requests.enqueue(Command::PenalizeRead(read, culprit));
             }
-            Event::WorkerStuck => health.handle_stuck_worker(base.now()),
+            Event::WorkerStuck => health.handle_stuck_worker(),
             Event::AnswerChanged(step) => self.handle_changed_answer(*step),
             Event::WorkerReport(report) => {
                 requests.learn_costs(&report);
                 health.add_report(&report);
             }
             Event::Reading(read) => health.set_reading(read),
-            Event::Snapshot(id, result) => {
-                snapshots.handle_worker_snapshot(id, result, &mut base.capturing(actions));
-            }
-            Event::SetsFound(id) => snapshots.handle_sets_found(id, &mut base.capturing(actions)),
             Event::Changes(number, saved) => self.handle_changes(number, saved),
             Event::CheckpointCrashed(number) => self.handle_checkpoint_crash(number),
             Event::CheckpointWanted(index) => snapshots.want_checkpoint(index, base.facts()),
@@ -230,7 +222,7 @@ impl Replica {
                 self.handle_migration(self.base.id(), (id, Stage::Pause), result);
             }
             Event::MigrationFailedAfterCommit(reason) => {
-                health.handle_failed_migration(reason, base.now());
+                health.handle_failed_migration(reason);
             }
             Event::Persisted(number) => self.handle_persisted(number),
             Event::Saved(index, result) => {
@@ -325,7 +317,7 @@ impl Replica {
     #[expect(clippy::too_many_lines, reason = "it has a short arm for each message")]
     fn handle_message(&mut self, from: ReplicaId, message: PeerMessage) {
         let has_wrong_state = self.has_wrong_state();
-        let Self { base, actions, requests, membership, health, verdicts, copies, .. } = self;
+        let Self { base, actions, requests, membership, health, copies, .. } = self;
         if base.consensus.is_going_solo() {
             return;
         }
@@ -336,7 +328,12 @@ impl Replica {
         match message {
             PeerMessage::Health(report) => base.health_reports.add(from, *report),
             PeerMessage::Tracer(sent_at) => base.health_reports.add_tracer(from, sent_at),
-            PeerMessage::Piece(_) => {}
+            // The server joins the pieces. Only cluster versions up to 3 have the other messages.
+            PeerMessage::Piece(_)
+            | PeerMessage::CallCrashed(_)
+            | PeerMessage::CallRan(_)
+            | PeerMessage::WorkerProgress(_)
+            | PeerMessage::StoreDigest(..) => {}
             PeerMessage::Consensus(envelope) => self.handle_envelope(from, envelope),
             PeerMessage::ReplicatedIndex(index) => {
                 if base.is_witness() && base.consensus.leader() == Some(from) {
@@ -345,11 +342,7 @@ impl Replica {
             }
             // A witness has no sessions or calls. The sender took it for a leader, and will ask the
             // next one.
-            PeerMessage::Forward(_)
-            | PeerMessage::ActiveSessions(_)
-            | PeerMessage::CallCrashed(..)
-            | PeerMessage::CallRan(..)
-            | PeerMessage::Step(_)
+            PeerMessage::Forward(_) | PeerMessage::ActiveSessions(_) | PeerMessage::Step(_)
                 if base.is_witness() => {}
             PeerMessage::Forward(commands) => {
                 // The clients of that replica wait for the commit.
@@ -393,20 +386,11 @@ impl Replica {
                 membership.handle_refused_request(&request, &reason, actions);
             }
             PeerMessage::Unhealthy(problem) => {
-                health.handle_unhealthy(from, problem, base.facts(), actions);
+                health.handle_unhealthy(from, problem, base.facts());
             }
             PeerMessage::Healthy => health.handle_healthy(from),
             PeerMessage::Copies(message) => copies.handle(from, message, base.facts(), actions),
-            PeerMessage::WorkerProgress(step) => health.set_worker_progress(from, step),
             PeerMessage::Step(report) => self.handle_step_report(from, report),
-            PeerMessage::CallCrashed(call) => {
-                let recovery = verdicts.handle_crash_report(from, call, base.facts(), actions);
-                self.perform(recovery);
-            }
-            PeerMessage::CallRan(call) => {
-                let recovery = verdicts.handle_ran_elsewhere(call, base.facts());
-                self.perform(recovery);
-            }
             PeerMessage::Prepared(id, result) => {
                 self.handle_migration(from, (id, Stage::Pause), result);
             }
@@ -419,11 +403,8 @@ impl Replica {
             }
             PeerMessage::LongLog => self.snapshots.disks_mut().handle_long_log(from, now),
             PeerMessage::Disk(needs) => self.snapshots.disks_mut().handle_report(from, needs, now),
-            PeerMessage::StoreDigest(at, digest) => {
-                self.handle_store_digest(from, at, StoreDigest::Whole(digest));
-            }
             PeerMessage::MachineDigest(at, digest, answers) => {
-                self.handle_store_digest(from, at, StoreDigest::Machine { digest, answers });
+                self.handle_store_digest(from, at, StoreDigest { digest, answers });
             }
             PeerMessage::Checkpoint(message) => self.handle_checkpoint_message(from, message),
             PeerMessage::Divergence(recovery_epoch, fork, message) => {
@@ -439,7 +420,7 @@ impl Replica {
         // That worker waits for the commit.
         base.consensus.followers_wait();
         let facts = base.facts();
-        let is_unable = facts.has_repairs() && (health.lacks_worker() || copies.is_repairing());
+        let is_unable = health.lacks_worker() || copies.is_repairing();
         let is_undecided = report.attempt >= facts.machine.state().containment.undecided;
         if is_unable
             && is_undecided
@@ -458,8 +439,9 @@ impl Replica {
         let Self { base, requests, peers, snapshots, verdicts, copies, .. } = self;
         let is_valid = envelope.from() == from && envelope.to() == base.id();
         // The peer repeats a request for a read index that gets no answer.
-        let is_ignored = envelope.asks_to_read()
-            && requests.has_contested_expiration(&base.consensus)
+        let must_delay_reads = requests.has_contested_expiration(&base.consensus)
+            || base.facts().awaits_version_raise();
+        let is_ignored = envelope.asks_to_read() && must_delay_reads
             || peers.code().would_misread(&envelope, base.facts())
             || envelope.has_snapshot() && copies.is_replacing_state();
         if is_valid && !is_ignored && !matches!(base.phase(), Phase::AwaitingGreeting { .. }) {
@@ -496,17 +478,6 @@ impl Replica {
         }
     }
 
-    /// The worker has crashed twice at the step of version 1 or 2 with that number.
-    fn handle_call_crash(&mut self, number: u64) {
-        let Self { base, actions, health, verdicts, .. } = self;
-        let Some(step) = base.machine.steps().id_of(number) else {
-            // The step has ended before, so it can't be skipped.
-            return health.handle_stuck_worker(base.now());
-        };
-        let recovery = verdicts.handle_worker_crash(number, step, base.facts(), actions);
-        self.perform(recovery);
-    }
-
     fn handle_restored(&mut self, result: Result<(), ExternalError>) {
         match result {
             Ok(()) => {
@@ -515,9 +486,8 @@ impl Replica {
                 self.health.set_loading_code(false);
             }
             Err(reason) => {
-                let may_wait = self.base.facts().has_repairs()
-                    && self.base.facts().other_voters_with_objects().next().is_some()
-                    && self.health.handle_failed_restore(reason.clone(), self.base.now());
+                let may_wait = self.base.facts().other_voters_with_objects().next().is_some()
+                    && self.health.handle_failed_restore(reason.clone());
                 if !may_wait {
                     self.stop(Err(FatalError::WorkerRestore(reason)));
                 }
@@ -595,7 +565,6 @@ impl Replica {
         if self.base.clock.is_every(CHECK_TICKS) {
             self.requests.tick(self.not_ready(), self.base.facts(), &mut self.actions);
             self.snapshots.ask_or_skip(self.base.facts(), &mut self.actions);
-            self.snapshots.renew_checkpoint(&self.base.capturing(&mut self.actions));
             self.snapshots.report_digest(self.base.facts(), &mut self.actions);
             self.advance_upgrade();
             let Self { base, actions, health, verdicts, .. } = self;
@@ -631,11 +600,6 @@ impl Replica {
         if let Some(successor) = witness::successor(self.base.facts()) {
             self.base.consensus.transfer(successor);
         }
-        self.perform(self.health.rejoin_without_worker(
-            &self.verdicts,
-            &self.copies,
-            self.base.facts(),
-        ));
         self.go_solo_if_proven();
         self.propose_change();
     }
@@ -658,7 +622,7 @@ impl Replica {
     fn perform(&mut self, recovery: Option<RecoveryAction>) {
         match recovery {
             Some(RecoveryAction::Propose(verdict)) => self.requests.enqueue_first(*verdict),
-            Some(RecoveryAction::Rejoin(reason)) => self.rejoin(reason),
+
             Some(RecoveryAction::ProposeDuringSilence(verdict, step)) => {
                 self.requests.enqueue_first(*verdict);
                 self.report_skip_during_silence(step);
@@ -725,6 +689,9 @@ impl Replica {
 
     /// Returns what this replica may propose now.
     fn capacity(&self) -> Capacity {
+        if self.base.facts().awaits_version_raise() {
+            return Capacity::Nothing;
+        }
         let is_full = is_worker_full(&self.verdicts, &self.copies, self.base.facts())
             || self.snapshots.is_full()
             || self.snapshots.disks().is_log_too_long()
@@ -740,13 +707,15 @@ impl Replica {
         if self.requests.propose(capacity, bytes_max, parts) == QueueProgress::CallsMoved {
             self.snapshots.disks_mut().note_calls_moved();
         }
-        self.requests.request_read_index(parts);
+        // No read may run under the rules of an old version. See also `handle_envelope`.
+        if capacity != Capacity::Nothing {
+            self.requests.request_read_index(parts);
+        }
     }
 
     fn advance_snapshots(&mut self) {
         // Other replicas must not install a state that this one is about to discard.
-        let is_rejoining = matches!(self.base.phase(), Phase::Leaving { rejoin: Some(_) });
-        let is_valid = !is_rejoining && self.copies.problem().is_none();
+        let is_valid = !self.has_wrong_state();
         if !self.copies.holds_store() {
             self.snapshots.turn(is_valid, &mut self.base.capturing(&mut self.actions));
         }
@@ -884,8 +853,7 @@ impl Replica {
     /// Leaves the cluster in order to join again with an empty state. If several replicas simply
     /// restarted at once, there might be no quorum.
     fn rejoin(&mut self, reason: RejoinReason) {
-        // The others remove a diverged replica anyway.
-        if self.base.phase() == Phase::Joined && !self.is_removed_for_divergence() {
+        if self.base.phase() == Phase::Joined {
             self.actions.note(Level::WARN, reason.to_string());
             self.base.set_phase(Phase::Leaving { rejoin: Some(reason) });
             self.request_leave();
@@ -907,10 +875,8 @@ impl Replica {
 
     /// Another replica reports that this one is no longer a member.
     fn handle_own_removal(&mut self, view: &View) {
-        let has_diverged = self.is_removed_for_divergence();
         let Self { base, actions, membership, .. } = self;
-        if let Some(exit) = membership.handle_own_removal(view, has_diverged, base.facts(), actions)
-        {
+        if let Some(exit) = membership.handle_own_removal(view, base.facts(), actions) {
             self.exit(exit);
         }
     }
@@ -1177,9 +1143,8 @@ impl Replica {
 
     /// The store has the checkpoint with that index and term.
     fn handle_stored(&mut self, at: (u64, u64), summaries: Summaries) {
-        let has_repairs = self.base.facts().has_repairs();
         let Self { base, actions, snapshots, copies, .. } = self;
-        let digest = snapshots.handle_stored(summaries, has_repairs, &mut base.capturing(actions));
+        let digest = snapshots.handle_stored(summaries, &mut base.capturing(actions));
         copies.handle_checkpoint(at.0, None, || snapshots.take_written_keys(), actions);
         if let Some(digest) = digest {
             self.handle_store_digest(self.base.id(), at, digest);
@@ -1197,16 +1162,11 @@ impl Replica {
         self.snapshots.handle_crash(number, self.base.facts(), &mut self.actions);
     }
 
-    /// Copies the state if that member has completed a checkpoint that crashes the worker here.
+    /// Asks for a repair if that member has completed a checkpoint that crashes the worker here.
     fn handle_checkpoint_message(&mut self, from: ReplicaId, message: CheckpointMessage) {
         let Self { base, actions, snapshots, .. } = self;
-        if !snapshots.handle_checkpoint_message(from, message, base.facts(), actions) {
-            return;
-        }
-        if base.facts().has_repairs() {
-            self.health.handle_stuck_worker(base.now());
-        } else {
-            self.rejoin(RejoinReason::CheckpointRanElsewhere);
+        if snapshots.handle_checkpoint_message(from, message, base.facts(), actions) {
+            self.health.handle_stuck_worker();
         }
     }
 
@@ -1216,7 +1176,7 @@ impl Replica {
         let facts = self.base.facts();
         let has_others = facts.other_voters_with_objects().next().is_some();
         if matches!(error, StoreError::Full(_)) {
-            if facts.phase == Phase::Joined && facts.view().version >= Version::V3 {
+            if facts.phase == Phase::Joined {
                 self.health.lacks_space(facts.now());
             }
         } else if !matches!(error, StoreError::Damaged(_)) {
@@ -1247,16 +1207,6 @@ impl Replica {
     }
 
     const fn is_discarding_store(&self) -> bool {
-        matches!(
-            self.base.phase(),
-            Phase::Leaving {
-                rejoin: Some(RejoinReason::StoreDamaged | RejoinReason::StoreDiffers)
-            }
-        )
-    }
-
-    /// Whether this replica has diverged in a cluster version that removes such members.
-    fn is_removed_for_divergence(&self) -> bool {
-        self.copies.divergence().has_diverged() && !self.base.facts().has_repairs()
+        matches!(self.base.phase(), Phase::Leaving { rejoin: Some(_) })
     }
 }

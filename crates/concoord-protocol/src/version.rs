@@ -9,6 +9,7 @@
 //!   [`View::version`](crate::view::View::version). The leader raises it by a log entry, to the
 //!   highest version that all members and all joining replicas support. So all replicas change
 //!   their behaviour at the same index.
+//! - Below version 4, a cluster takes no calls. It replays its log, and a majority raises the version.
 //! - A replica that does not support the cluster version can't join. If it is a member, it stops
 //!   before it applies an entry or a snapshot of that version.
 //!

@@ -44,9 +44,7 @@ pub(crate) const fn before_action(action: &Action) -> &'static str {
         Action::Contacts(_) => "driver::contacts",
         Action::View(_) => "driver::view",
         Action::Worker(WorkerAction::Apply { .. }) => "worker::apply",
-        Action::Worker(WorkerAction::Snapshot(_) | WorkerAction::SaveChanges(..)) => {
-            "worker::snapshot"
-        }
+        Action::Worker(WorkerAction::SaveChanges(..)) => "worker::snapshot",
         Action::Worker(WorkerAction::Restore(_) | WorkerAction::Open(_)) => "worker::restore",
         _ => "driver::act",
     }
@@ -57,7 +55,7 @@ pub(crate) const fn before_action(action: &Action) -> &'static str {
 pub(crate) const fn before_worker_event(event: &Event) -> &'static str {
     match event {
         Event::Done(..) => "worker::done",
-        Event::Snapshot(..) | Event::Changes(..) => "worker::frozen",
+        Event::Changes(..) => "worker::frozen",
         Event::Restored(_) => "worker::restored",
         _ => "worker::failed",
     }

@@ -1,21 +1,34 @@
 """Clients of 2.0 to 2.2 work with this build, and this build's clients work with their clusters.
 
-Replicas of those releases need not run in one cluster with this build. So the test stops all old
+Replicas of those releases can't run in one cluster with this build. So the test stops all old
 replicas, and this build opens their data folders. The clients and their loads come from
 `test_rolling_upgrade.py`.
 """
 
 import contextlib
 import json
+import shutil
 import signal
 
 import pytest
+from long.released.builds import python_of
 from long.released.rollout import Rollout
+from support.cluster import Cluster
+from support.paths import CLASSES
 
 import concoord
 
 # The timeout includes the time to build the old release.
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
+
+CLIENT_OF_A_NEW_VALUE = """
+import sys, concoord
+clerk = concoord.connect(sys.argv[1])
+try:
+    clerk.count_atomically()
+except TypeError as error:
+    print(error, clerk.counted())
+"""
 
 
 @pytest.fixture
@@ -78,3 +91,14 @@ def test_transaction_is_refused_on_2_0(cluster):
         with refused, counter.session.transaction():
             counter.increment()
         assert counter.get() == 0
+
+
+@pytest.mark.parametrize("release", ["2.2"])
+def test_result_that_the_client_cannot_read_undoes_an_atomic_method(tmp_path, release):
+    shutil.copy(CLASSES / "market.py", tmp_path)
+    with Cluster(tmp_path, "-omarket.Clerk", "-omarket.Cart", "-omarket.Stock", size=1) as replicas:
+        replicas.serve([0])
+        words = "-c", CLIENT_OF_A_NEW_VALUE, replicas.bootstrap
+        printed = replicas.output(*words, program=[python_of(release)])
+    assert printed.startswith("the result: cannot encode collections.deque. This kind of")
+    assert printed.split()[-1] == "0"

@@ -5,7 +5,6 @@ use std::ops::RangeInclusive;
 
 use bytes::BytesMut;
 use concoord_protocol::call::CallId;
-use concoord_protocol::limits::LOG_BYTES_MAX;
 use concoord_protocol::message::{
     HostedCall, HostedStep, MethodCall, SnapshotId, StepProgress, ToWorker, write_frame,
 };
@@ -16,25 +15,10 @@ use super::first_answers::FirstAnswers;
 use super::last_partial::StepSpan;
 use crate::replica::{NamedStep, WorkerAction};
 
-/// Bytes of calls since the saved state, after which the journal requests a newer one.
-/// Normally the replica requests one earlier, which serves as well.
-const JOURNAL_BYTES_MAX: usize = 4 * LOG_BYTES_MAX;
-
-/// Number of calls since the saved state, after which the journal requests a newer one. Replaying them
-/// takes a second.
-pub(super) const JOURNAL_CALLS_MAX: usize = 256 << 10;
-
-/// Memory that a call takes besides its arguments, in bytes.
-const CALL_BYTES: usize = 64;
-
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct RequestList {
     /// Each `Apply` and each checkpoint, and `Read` and `Snapshot` until they are answered.
     all: VecDeque<ToWorker>,
-    /// Number of the calls in `Apply` requests.
-    calls: usize,
-    /// Size of these calls.
-    bytes: usize,
     /// The last step that was added, even if it has been removed since.
     last_step: u64,
     /// The units that must not run, by the numbers of their steps and checkpoints.
@@ -56,8 +40,8 @@ pub(super) struct LoggedStep {
 }
 
 impl LoggedStep {
-    /// Whether the replicas decide about its units by verdicts. Older versions skip only whole steps.
-    pub(super) fn has_verdicts(self) -> bool {
+    /// Whether single units of it can be skipped. A step of version 1 or 2 is skipped only as a whole.
+    pub(super) fn has_units(self) -> bool {
         self.version >= Version::V3
     }
 }
@@ -65,17 +49,9 @@ impl LoggedStep {
 impl RequestList {
     pub(super) fn push(&mut self, request: ToWorker) {
         if let ToWorker::Apply { calls, .. } = &request {
-            self.calls += calls.len();
-            self.bytes += calls.iter().map(size).sum::<usize>();
             self.last_step = calls.last().map_or(self.last_step, |call| call.first_token);
         }
         self.all.push_back(request);
-    }
-
-    /// Returns whether there are more calls than `factor` times the limit.
-    pub(super) fn exceed_limit(&self, factor: usize) -> bool {
-        self.bytes > JOURNAL_BYTES_MAX.saturating_mul(factor)
-            || self.calls > JOURNAL_CALLS_MAX.saturating_mul(factor)
     }
 
     /// Returns the next request for the worker.
@@ -188,8 +164,6 @@ impl RequestList {
     /// Unanswered reads stay: the replica does not repeat them, and they may run on a later state.
     pub(super) fn keep_reads(&mut self) {
         self.all.retain(|request| matches!(request, ToWorker::Read { .. }));
-        self.calls = 0;
-        self.bytes = 0;
         self.skipped.clear();
         self.answers = FirstAnswers::default();
         self.rewind();
@@ -299,10 +273,6 @@ impl RequestList {
         for request in self.all.drain(..=at) {
             for call in calls_of(&request) {
                 self.skipped.remove(&call.number);
-                if matches!(request, ToWorker::Apply { .. }) {
-                    self.calls -= 1;
-                    self.bytes -= size(call);
-                }
             }
             if let ToWorker::Apply { calls, .. } = &request
                 && let Some(last) = calls.last()
@@ -384,10 +354,6 @@ fn snapshot_id(request: &ToWorker) -> Option<SnapshotId> {
     } else {
         None
     }
-}
-
-fn size(call: &HostedCall) -> usize {
-    call.step.argument_bytes() + CALL_BYTES
 }
 
 fn find_call(request: &ToWorker, number: u64) -> Option<&HostedCall> {

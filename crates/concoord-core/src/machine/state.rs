@@ -8,7 +8,6 @@ use concoord_protocol::call::{Call, CallId, ObjectName, Outcome};
 use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::code::{Code, Migration, PreviousCode, UpgradeId, UpgradeOptions};
 use concoord_protocol::limits::{SESSION_CALLS_MAX, SESSION_WINDOW};
-use concoord_protocol::unit::Culprit;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Cause, View};
 use serde::{Deserialize, Serialize};
@@ -25,7 +24,6 @@ use super::records::{Loading, Saving};
 use super::waits::{Since, Waits};
 use super::watches::Watches;
 use crate::error::RestoreError;
-use crate::format::entry::Command;
 use crate::machine::session::{CallStatus, Sessions};
 
 /// Maximum skipped steps that are remembered: the log may contain the command to skip a step twice.
@@ -100,14 +98,6 @@ impl State {
     /// Returns the object with that name, if it exists. Its class may have any of its names.
     pub(super) fn find(&self, name: &ObjectName) -> Option<ObjectId> {
         self.directory.find(self.catalog.resolve(&name.class), &name.name)
-    }
-
-    /// Returns the command for a read that has hung, or has crashed workers.
-    pub(crate) fn penalty_for(&self, read: CallId, culprit: Culprit) -> Option<Command> {
-        if self.view.version >= Version::V4 {
-            return Some(Command::PenalizeRead(read, culprit));
-        }
-        self.has_containment().then_some(Command::Penalize(culprit))
     }
 
     /// Whether the steps of hosted objects wait for the end of an upgrade.
@@ -229,7 +219,7 @@ impl State {
     }
 
     /// Whether the cluster version has verdicts, blocks, turns of timers and refusals for overload.
-    pub(crate) fn has_containment(&self) -> bool {
+    pub(super) fn has_containment(&self) -> bool {
         self.view.version >= Version::V3
     }
 

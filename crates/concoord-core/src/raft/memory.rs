@@ -22,8 +22,6 @@ pub(super) struct MemoryLog {
     pub(super) members: ConfState,
     /// The snapshots for peers that lag behind the log.
     pub(super) offers: SnapshotOffers,
-    /// The index of the snapshot that is being captured or sent. The log after it is kept.
-    pub(super) snapshot_index: Option<u64>,
     /// The index of the last checkpoint. The log after it is kept for peers that start from there.
     pub(super) checkpoint_index: Option<u64>,
     /// The index of the last snapshot for a peer, and the bytes of log to keep until that peer has
@@ -67,13 +65,13 @@ impl MemoryLog {
         self.memory_start = (metadata.index, metadata.term);
         self.hard_state.commit = metadata.index;
         self.members = metadata.get_conf_state().clone();
-        self.withdraw(Audience::Replicas);
-        self.withdraw(Audience::Witnesses);
+        self.offers.withdraw(Audience::Replicas);
+        self.offers.withdraw(Audience::Witnesses);
     }
 
     /// Once the log exceeds [`LOG_BYTES_MAX`], deletes the oldest applied entries until half of
     /// this size is left. It keeps
-    /// - the entries after `needed`, for a peer that lags, and those after the current snapshot, up
+    /// - the entries after `needed`, for a peer that lags, up
     ///   to [`LOG_HELD_BYTES_MAX`] or the limit of `catching_up`,
     /// - the entries after the last checkpoint, up to [`CHECKPOINT_LOG_BYTES_MAX`]. Beyond it, only
     ///   a durable replica still has them, in its [`DiskLog`].
@@ -85,7 +83,7 @@ impl MemoryLog {
         let is_short = self.bytes <= LOG_HELD_BYTES_MAX;
         self.catching_up.take_if(|(index, _)| is_short && needed.is_none_or(|it| it > *index));
         if is_short || self.catching_up.is_some_and(|(_, bytes)| self.bytes <= bytes) {
-            to = needed.into_iter().chain(self.snapshot_index).fold(to, u64::min);
+            to = needed.map_or(to, |needed| needed.min(to));
         }
         if self.bytes <= CHECKPOINT_LOG_BYTES_MAX {
             to = self.checkpoint_index.map_or(to, |checkpoint| checkpoint.min(to));
@@ -96,15 +94,6 @@ impl MemoryLog {
             self.bytes -= size(&gone);
             self.disk.keep_term(self.memory_start.0, self.memory_start.1);
             self.memory_start = (gone.index, gone.term);
-        }
-    }
-
-    /// Withdraws the snapshot for these peers. If it is that for replicas, the log after it may be
-    /// deleted.
-    pub(super) fn withdraw(&mut self, to: Audience) {
-        self.offers.withdraw(to);
-        if to == Audience::Replicas {
-            self.snapshot_index = None;
         }
     }
 
@@ -120,11 +109,6 @@ impl MemoryLog {
 
     pub(super) fn is_only_on_disk(&self, index: u64) -> bool {
         self.start() < index && index <= self.memory_start()
-    }
-
-    /// Returns the bytes of all entries.
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes
     }
 
     /// Returns the entries after `index`, the last one first.

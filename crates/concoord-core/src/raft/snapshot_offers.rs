@@ -5,9 +5,8 @@
 //!
 //! 1. The library asks the log for one ([`SnapshotOffers::get`]). If none is offered, that is
 //!    recorded, and [`Consensus::take_snapshot_request`] reports it to the replica.
-//! 2. The replica begins to capture its state at the last applied index
-//!    ([`Consensus::begin_snapshot`]). From now on the log after this index is kept, since the peer
-//!    will need it.
+//! 2. The replica opens its last checkpoint. The log after that checkpoint is kept
+//!    ([`Consensus::keep_after`]), since the peer will need it.
 //! 3. The replica offers the finished snapshot ([`Consensus::offer_snapshot`]). The library creates
 //!    a message with its metadata, and the consensus adds the state. The message travels on a
 //!    connection of its own, so that heartbeats don't wait behind it.
@@ -139,25 +138,6 @@ impl Consensus {
         SnapshotPosition { index, term: self.term_at(index), members }
     }
 
-    /// The state after the last applied entry is being captured. Keeps the log after it for the
-    /// peer that gets the snapshot.
-    pub(crate) fn begin_snapshot(&mut self) -> SnapshotPosition {
-        let position = self.position();
-        self.node.mut_store().snapshot_index = Some(position.index);
-        position
-    }
-
-    /// Begins a snapshot after the entry that the replica is applying, although later ones are
-    /// committed. Keeps the log after that entry. `view` is the view after it.
-    pub(crate) fn begin_snapshot_at(
-        &mut self,
-        (index, term): (u64, u64),
-        view: &View,
-    ) -> SnapshotPosition {
-        self.node.mut_store().snapshot_index = Some(index);
-        SnapshotPosition { index, term, members: members_of(view) }
-    }
-
     /// Keeps the log after the last checkpoint at that index; `None` if there is no checkpoint.
     pub(crate) fn keep_after(&mut self, index: Option<u64>) {
         self.node.mut_store().checkpoint_index = index;
@@ -168,14 +148,9 @@ impl Consensus {
         (self.node.store().memory_start()..=self.last_index()).contains(&index)
     }
 
-    /// Returns the bytes of the log in memory.
-    pub(crate) fn bytes(&self) -> usize {
-        self.node.store().bytes()
-    }
-
     /// The snapshot could not be captured.
     pub(crate) fn abandon_snapshot(&mut self) {
-        self.node.mut_store().withdraw(Audience::Replicas);
+        self.node.mut_store().offers.withdraw(Audience::Replicas);
     }
 
     /// Keeps up to so many bytes of the log after a snapshot, until its recipients have caught up.
@@ -217,7 +192,7 @@ impl Consensus {
     /// The transfer of a snapshot to that peer has ended. `arrived`: it was successful.
     pub(crate) fn snapshot_sent(&mut self, to: ReplicaId, arrived: bool) {
         let store = self.node.mut_store();
-        store.withdraw(store.offers.audience(to.0));
+        store.offers.withdraw(store.offers.audience(to.0));
         self.node.report_snapshot(
             to.0,
             if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure },

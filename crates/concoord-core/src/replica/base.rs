@@ -23,7 +23,7 @@ use tracing::Level;
 pub(crate) use self::actions::Actions;
 pub(crate) use self::borrows::{Capturing, Leader, Proposing};
 use self::clock::Clock;
-pub(crate) use self::facts::Facts;
+pub(crate) use self::facts::{Facts, OLDEST_LIVE_VERSION};
 pub(crate) use self::health_reports::HealthReports;
 pub(crate) use self::liveness::Liveness;
 pub(crate) use self::phase::{Exit, Phase, RejoinReason};
@@ -80,7 +80,6 @@ impl Base {
     /// Takes the health reports that have arrived, and derives the agreed time. The clock must have advanced.
     pub(crate) fn agree_on_time(&mut self) {
         let me = self.id();
-        let has_health_reports = self.facts().has_health_reports();
         let Self { clock, health_reports, machine, .. } = self;
         let state = machine.state();
         health_reports.turn(&state.view, clock.now());
@@ -89,15 +88,11 @@ impl Base {
             return;
         }
         let own = clock.own_offset_ms();
-        if has_health_reports {
-            let offset_of = |id| {
-                if id == me { Some(own) } else { Some(health_reports.of(id)?.clock_offset_ms()) }
-            };
-            let offsets = state.view.voters().filter_map(|voter| offset_of(voter.id));
-            clock.agree(offsets, state.view.voters().count(), state.time_ms);
-        } else {
-            clock.agree(std::iter::once(own), 1, state.time_ms);
-        }
+        let offset_of = |id| {
+            if id == me { Some(own) } else { Some(health_reports.of(id)?.clock_offset_ms()) }
+        };
+        let offsets = state.view.voters().filter_map(|voter| offset_of(voter.id));
+        clock.agree(offsets, state.view.voters().count(), state.time_ms);
     }
 
     pub(crate) fn proposing<'a>(&'a mut self, actions: &'a mut Actions) -> Proposing<'a> {

@@ -82,7 +82,7 @@ impl Replica {
         effects.pass_calls();
         let checkpoint = effects.checkpoint;
         if !Arc::ptr_eq(&old, self.base.machine.catalog()) {
-            self.snapshots.code_changed(index, &mut self.base.capturing(&mut self.actions));
+            self.snapshots.code_changed(index);
             self.disconnect_if_requests_are_outdated(&old);
         }
         if let Some(kind) = checkpoint {
@@ -197,7 +197,7 @@ impl Replica {
             actions.push(Action::Worker(restore));
             health.begin_restore(base.now());
         }
-        copies.state_replaced(snapshot.index, base.facts());
+        copies.state_replaced(snapshot.index);
         snapshots.installed(snapshot, &mut base.capturing(actions));
         self.upgrades.snapshot_installed(base.facts(), actions);
         self.disconnect_if_requests_are_outdated(&old);

@@ -169,8 +169,6 @@ pub enum Event {
     /// No worker can be started in place of a crashed one, with the reason; `Ok` once one runs
     /// again.
     WorkerAvailable(Result<(), ExternalError>),
-    /// The step of version 1 or 2 with this number has crashed the worker twice, or hung twice.
-    CallCrashed(u64),
     /// The worker waits until the log has a verdict on the step with this number.
     VerdictNeeded(u64, StepReport),
     /// The answer to [`WorkerAction::Abstain`]. It has no culprit if this replica has run the step.
@@ -185,13 +183,6 @@ pub enum Event {
     WorkerReport(Box<WorkerReport>),
     /// The worker is running this read, or none. The server looks at each tick.
     Reading(Option<CallId>),
-    /// The snapshot of the hosted objects that was requested with this id, or the reason why
-    /// there is none.
-    Snapshot(SnapshotId, Result<Bytes, ExternalError>),
-    /// The hosted objects contain sets. So a snapshot is useful only at a
-    /// [checkpoint](crate::format::entry::Command::Checkpoint). The id is that of the snapshot
-    /// which the core or the server wanted.
-    SetsFound(SnapshotId),
     /// The worker has ended its part of the checkpoint with this number. These come in order.
     Changes(u64, SavedChanges),
     /// The checkpoint with this number has crashed the worker twice. The worker waits for
@@ -375,7 +366,6 @@ pub enum WorkerAction {
         version: Version,
         calls: Vec<HostedCall>,
     },
-    Snapshot(SnapshotId),
     Checkpoint(SnapshotId, Version),
     Restore(Bytes),
     /// Continue with the objects in these tables. Like `Restore`, this cancels all earlier requests

@@ -38,7 +38,7 @@ pub(crate) use self::verdicts::Verdicts;
 use crate::format::entry::Command;
 use crate::peer::{HealthProblem, HealthReport, PeerMessage};
 use crate::raft::Candidacy;
-use crate::replica::base::{Actions, Facts, Phase, RejoinReason};
+use crate::replica::base::{Actions, Facts, Phase};
 use crate::replica::events::{Action, NamedStep};
 use crate::replica::readiness::{NotReady, Problem, ReportedProblems};
 use crate::replica::space::disks::OwnNeeds;
@@ -76,8 +76,6 @@ pub(crate) struct Health {
     uncommitted: Backlog,
     lag: WorkerLag,
     missing_worker: Option<MissingWorker>,
-    /// The last report of a leader about its worker.
-    leader_progress: Option<LeaderProgress>,
     fitness: Fitness,
     surroundings: Surroundings,
     /// What the disk has no space for.
@@ -95,16 +93,8 @@ pub(crate) struct Health {
 /// No worker can be started.
 struct MissingWorker {
     reason: ExternalError,
-    since: Duration,
     /// Whether only another state helps: no worker can reach the present one.
     is_unrecoverable: bool,
-}
-
-/// The worker of `leader` has run all steps up to `step`.
-#[derive(Clone, Copy)]
-struct LeaderProgress {
-    leader: ReplicaId,
-    step: u64,
 }
 
 /// A problem that this replica has reported.
@@ -178,8 +168,6 @@ pub(crate) enum RecoveryAction {
     Propose(Box<Command>),
     /// The same for a skip, although a silent member may have answered this step.
     ProposeDuringSilence(Box<Command>, NamedStep),
-    /// This replica must leave, and join again to install the state of the others.
-    Rejoin(RejoinReason),
 }
 
 impl Health {
@@ -248,7 +236,7 @@ impl Health {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) {
-        let may_send = facts.has_health_reports() && facts.phase.has_joined();
+        let may_send = facts.phase.has_joined();
         while let Some(to) = self.health_reports_due.pop() {
             if may_send && to != facts.id() && facts.view().member(to).is_some() {
                 actions.send(to, PeerMessage::Tracer(facts.now()));
@@ -331,9 +319,6 @@ impl Health {
     /// The process was paused until now, and maybe its worker too: measures all times from now on.
     pub(crate) fn reset(&mut self, now: Duration) {
         self.lag.reset(now);
-        if let Some(missing) = &mut self.missing_worker {
-            missing.since = now;
-        }
         self.fitness.reset(now);
         self.surroundings.reset();
         self.unstored.reset(now);
@@ -397,22 +382,17 @@ impl Health {
     ) -> Option<Resignation> {
         let Some(problem) = self.problem(copies, facts) else {
             // The others would otherwise avoid this replica for some more seconds.
-            if self.last_report.take().is_some() && facts.has_repairs() {
+            if self.last_report.take().is_some() {
                 actions.send_to_each(facts.other_members_with_objects(), &PeerMessage::Healthy);
             }
             return None;
         };
-        let kind = problem.kind(facts.has_repairs());
+        let kind = problem.kind();
         let now = facts.now();
         let leads = facts.is_serving_leader() && facts.phase == Phase::Joined;
         let last = self.last_report.filter(|last| last.kind == kind);
         // A new leader hands over at once.
         if last.is_some_and(|last| (last.as_leader || !leads) && now < last.at + REPORT_INTERVAL) {
-            return None;
-        }
-        // Up to version 3, the others remove a diverged replica as soon as they know. So this replica
-        // first looks for the first difference.
-        if !facts.has_repairs() && copies.divergence().is_searching() {
             return None;
         }
         actions.send_to_each(facts.other_members_with_objects(), &PeerMessage::Unhealthy(kind));
@@ -453,22 +433,17 @@ impl Health {
         }
     }
 
-    /// A member reports a problem. If it has no worker, the leader answers with the progress of its
-    /// own worker: see [`Self::rejoin_without_worker`].
+    /// A member reports a problem.
     pub(crate) fn handle_unhealthy(
         &mut self,
         id: ReplicaId,
         problem: HealthProblem,
         facts: Facts<'_>,
-        actions: &mut Actions,
     ) {
         if facts.view().member(id).is_none() {
             return;
         }
         self.reported.record(id, problem, facts.now());
-        if problem == HealthProblem::NoWorker && facts.is_serving_leader() {
-            actions.send(id, PeerMessage::WorkerProgress(facts.machine.last_run()));
-        }
     }
 
     /// A member reports that its problem has ended.
@@ -492,7 +467,9 @@ impl Health {
 
     /// Returns the reason why calls would not be answered now; `None` if they would.
     pub(crate) fn not_ready(&self, copies: &Copies, facts: Facts<'_>) -> Option<NotReady> {
-        let reason = self.why_not_ready(copies, facts);
+        let old_version =
+            if facts.awaits_version_raise() { Some(NotReady::OldVersion) } else { None };
+        let reason = self.why_not_ready(copies, facts).or(old_version);
         debug_assert!(
             reason.is_some() || copies.problem().is_none(),
             "a replica that has diverged, or is being repaired, serves no client"
@@ -606,28 +583,22 @@ impl Health {
     }
 
     /// Records why no worker can be started, or `None` once one runs.
-    pub(crate) fn set_missing_worker(&mut self, reason: Option<ExternalError>, now: Duration) {
-        let since = self.missing_worker.as_ref().map_or(now, |missing| missing.since);
+    pub(crate) fn set_missing_worker(&mut self, reason: Option<ExternalError>) {
         self.missing_worker =
-            reason.map(|reason| MissingWorker { reason, since, is_unrecoverable: false });
+            reason.map(|reason| MissingWorker { reason, is_unrecoverable: false });
     }
 
     /// No worker can be started until this replica gets another state.
-    fn set_unrecoverable(&mut self, reason: ExternalError, now: Duration) {
-        self.missing_worker = Some(MissingWorker { reason, since: now, is_unrecoverable: true });
+    fn set_unrecoverable(&mut self, reason: ExternalError) {
+        self.missing_worker = Some(MissingWorker { reason, is_unrecoverable: true });
     }
 
     /// The migration for a committed upgrade has failed here. This replica must install the
     /// migrated state of a peer, unless a retry succeeds.
-    pub(crate) fn handle_failed_migration(&mut self, reason: ExternalError, now: Duration) {
+    pub(crate) fn handle_failed_migration(&mut self, reason: ExternalError) {
         if !self.lag.is_restoring() {
-            self.set_unrecoverable(reason, now);
+            self.set_unrecoverable(reason);
         }
-    }
-
-    /// A member reports that its worker has run all steps up to that one.
-    pub(crate) const fn set_worker_progress(&mut self, of: ReplicaId, step: u64) {
-        self.leader_progress = Some(LeaderProgress { leader: of, step });
     }
 
     /// Whether no worker runs, and none can be started for now.
@@ -642,66 +613,20 @@ impl Health {
 
     /// No worker could load the state that this replica has got. Returns false if it has never served:
     /// then it is probably set up wrongly, and must stop.
-    pub(crate) fn handle_failed_restore(&mut self, reason: ExternalError, now: Duration) -> bool {
+    pub(crate) fn handle_failed_restore(&mut self, reason: ExternalError) -> bool {
         self.lag.end_restore();
-        self.set_unrecoverable(reason, now);
+        self.set_unrecoverable(reason);
         self.is_loading_code = false;
         self.has_reported_serving
     }
 
-    /// Up to version 3: checks whether this replica must join again since no worker can be started here, and the
-    /// leader waits for this replica. The leader waits
-    /// - for room in the backlog of this replica, or
-    /// - for its report on a call that crashes the leader's worker.
-    ///
-    /// If only another state can help, the replica joins again at once.
-    ///
-    /// It stays if the leader has no worker either, or a worker that has made less progress. Calls
-    /// that ran only here may have been acknowledged. If this replica left, no other could prevent
-    /// that the log skips them.
-    pub(crate) fn rejoin_without_worker(
-        &self,
-        verdicts: &Verdicts,
-        copies: &Copies,
-        facts: Facts<'_>,
-    ) -> Option<RecoveryAction> {
-        let missing = self.missing_worker.as_ref()?;
-        if facts.is_serving_leader() || facts.has_repairs() {
-            return None;
-        }
-        // The new state comes from the leader.
-        let leader = facts.serving_leader()?;
-        let leader_problem = self.reported.of(leader, facts.now());
-        if !facts.is_reachable(leader)
-            || matches!(leader_problem, Some(HealthProblem::NoWorker | HealthProblem::Diverged))
-        {
-            return None;
-        }
-        let rejoin = RecoveryAction::Rejoin(RejoinReason::NoWorker);
-        if missing.is_unrecoverable {
-            return Some(rejoin);
-        }
-        // A worker may still start.
-        if facts.now() < missing.since + facts.config.dead_timeout {
-            return None;
-        }
-        // Calls may have run only here.
-        let progress = self.leader_progress.filter(|progress| progress.leader == leader);
-        if progress.is_none_or(|progress| progress.step < facts.machine.last_run()) {
-            return None;
-        }
-        let is_waited_for =
-            is_worker_full(verdicts, copies, facts) || verdicts.has_failure_report(leader);
-        if is_waited_for { Some(rejoin) } else { None }
-    }
-
     /// Workers fail at a step that can't be skipped: its reply may have reached the client.
-    pub(crate) fn handle_stuck_worker(&mut self, now: Duration) {
+    pub(crate) fn handle_stuck_worker(&mut self) {
         // If the worker is about to get another state, this does not matter.
         if !self.lag.is_restoring() {
             let reason = "each crashes at a call that has run before; a snapshot of another \
                           replica solves this, or a restart with more memory";
-            self.set_unrecoverable(reason.into(), now);
+            self.set_unrecoverable(reason.into());
         }
     }
 }
@@ -712,13 +637,17 @@ impl Health {
 /// that entry may come after all others. Its backlog stays bounded, since the leader proposes
 /// calls only while its own worker keeps up.
 ///
-/// A follower that can be repaired has more room, so that its repair comes first. The comparison for
+/// A follower has more room than a leader, so that its repair comes first. The comparison for
 /// that may come after all other entries, too. While the leader has an object that it can't save, no repair
 /// spares a worker its steps. Then all replicas keep all steps anyway, and this one takes them, too.
 pub(crate) fn is_worker_full(verdicts: &Verdicts, copies: &Copies, facts: Facts<'_>) -> bool {
     let bytes = facts.machine.steps().bytes() + facts.consensus.unapplied_bytes();
     if facts.is_serving_leader() {
         return bytes > UNFINISHED_BYTES_MAX;
+    }
+    // No repair is possible before the entry that raises the version, and no new calls come before it.
+    if facts.awaits_version_raise() {
+        return false;
     }
     let waits_for_entry = verdicts.is_waiting() || matches!(facts.phase, Phase::Leaving { .. });
     if waits_for_entry && !copies.is_repairing() {
@@ -728,10 +657,8 @@ pub(crate) fn is_worker_full(verdicts: &Verdicts, copies: &Copies, facts: Facts<
         false
     } else if copies.awaits_comparison() {
         bytes > BACKLOG_BEFORE_REPAIR_BYTES_MAX
-    } else if facts.has_repairs() {
-        bytes > FOLLOWER_BACKLOG_BYTES_MAX
     } else {
-        bytes > UNFINISHED_BYTES_MAX
+        bytes > FOLLOWER_BACKLOG_BYTES_MAX
     }
 }
 

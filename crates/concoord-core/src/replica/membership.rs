@@ -31,7 +31,7 @@
 //!
 //! The leader removes a member
 //!
-//! - that asks to leave or has diverged. A voter stays until a majority of the other voters is
+//! - that asks to leave. A voter stays until a majority of the other voters is
 //!   responsive;
 //! - that an operator wants to remove. A voter stays unless a majority of the other voters has sent
 //!   a message within two election timeouts;
@@ -315,7 +315,6 @@ impl Membership {
     pub(crate) fn handle_own_removal(
         &mut self,
         view: &View,
-        is_diverged: bool,
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Option<Exit> {
@@ -349,22 +348,14 @@ impl Membership {
             actions.note(Level::WARN, StopReason::Dismissed.to_string());
             return Some(Exit::Stop(Ok(StopReason::Dismissed)));
         }
-        let mut reason = match facts.phase {
+        let reason = match facts.phase {
             Phase::Leaving { rejoin: Some(reason) } => reason.to_string(),
-            Phase::Joined if is_diverged => {
-                "its objects diverged; it joins again to install the state of the other replicas"
-                    .into()
-            }
             Phase::AwaitingGreeting { .. }
             | Phase::Joining
             | Phase::Joined
             | Phase::Leaving { rejoin: None }
             | Phase::Stopped => "the others have removed this replica; joining again".into(),
         };
-        let delay = changes::rejoin_delay(view.divergences(&facts.config.member.address));
-        if is_diverged && !delay.is_zero() {
-            reason += &format!("; the leader adds it after {} s", delay.as_secs());
-        }
         // A provisional cluster may never be established. So a founder restarts with its `-b` list,
         // not with the addresses of that cluster.
         Some(Exit::Restart(

@@ -4,6 +4,7 @@
 //! - `welcome` decides how to answer the hello of a peer.
 //! - `founding` explains how replicas that all have the same `-b` list create their cluster.
 //! - `joining` makes a new replica load the cluster's code before it asks to join.
+//! - `older_peers` keeps a replica away from older releases while the cluster version is below 4.
 //!
 //! `-b` is the option of `concoord replica` that lists addresses to join through.
 //!
@@ -21,6 +22,7 @@
 mod contacts;
 mod founding;
 mod joining;
+mod older_peers;
 mod version1;
 mod welcome;
 
@@ -36,9 +38,10 @@ use tracing::Level;
 use self::contacts::Contacts;
 use self::founding::Founding;
 pub(crate) use self::joining::JoiningCode;
+use self::older_peers::OlderPeers;
 use crate::error::FatalError;
 use crate::peer::PeerMessage;
-use crate::replica::base::{Actions, Exit, Facts, Phase};
+use crate::replica::base::{Actions, Exit, Facts, OLDEST_LIVE_VERSION, Phase};
 use crate::replica::events::{Action, Config, Contact, Rejoin};
 use crate::replica::peer_problems::{LoggedProblems, PeerProblem};
 use crate::replica::readiness::NotReady;
@@ -55,6 +58,7 @@ pub(crate) struct Peers {
     contacts: Contacts,
     founding: Founding,
     code: JoiningCode,
+    older_peers: OlderPeers,
     problems: LoggedProblems,
     /// The contacts that the server has.
     reported: Vec<Contact>,
@@ -120,6 +124,13 @@ impl Peers {
         }
         let joins = self.contacts.cluster();
         let mut welcome = welcome::check_hello(hello, joins, is_removal_unpersisted, facts);
+        if matches!(welcome, Welcome::Peer { .. }) && self.older_peers.must_turn_away(member, facts)
+        {
+            let reason = "below cluster version 4, this replica works with no older release";
+            let exit =
+                self.older_peers.check_hello(hello, facts).map(|error| Exit::Stop(Err(error)));
+            return (Welcome::NotYet(reason.into()), exit);
+        }
         if matches!(welcome, Welcome::Peer { .. }) && self.must_ask_bootstrap_first(hello, facts) {
             welcome = Welcome::NotYet("this replica first asks the addresses of -b".into());
         }
@@ -187,6 +198,9 @@ impl Peers {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Option<Exit> {
+        if let Some(error) = self.older_peers.check_welcome(welcome, facts) {
+            return Some(Exit::Stop(Err(error)));
+        }
         self.founding.record(address, welcome, facts);
         let was_greeted = self.contacts.greeted(address);
         let is_joining = facts.phase == Phase::Joining;
@@ -315,9 +329,10 @@ impl Peers {
     }
 
     /// Returns the version for a cluster that this founder creates. A founder that has announced
-    /// none may run an older release.
+    /// none may run the previous release.
     pub(crate) fn founding_version(&self, facts: Facts<'_>) -> Version {
-        self.founding.common_version(facts).unwrap_or(facts.config.member.versions.min)
+        let oldest = OLDEST_LIVE_VERSION.min(facts.config.member.versions.max);
+        self.founding.common_version(facts).map_or(oldest, |common| common.max(oldest))
     }
 
     /// This replica has installed a snapshot, so it no longer needs the replicas that it asked to

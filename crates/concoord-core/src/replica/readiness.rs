@@ -39,6 +39,8 @@ pub(crate) enum NotReady {
     StuckLog(Duration, Vec<Address>),
     /// This leader has not committed an entry of its term.
     NewLeader,
+    /// The cluster version must be raised before any call.
+    OldVersion,
     Electing,
     /// The link to or from this leader is broken. It serves with other members.
     CutOff(Address),
@@ -70,6 +72,7 @@ impl fmt::Display for NotReady {
                 );
             }
             Self::NewLeader => "the replica has just become the leader",
+            Self::OldVersion => "the replicas are raising the cluster version of their stored data",
             Self::Electing => "no leader at the moment, the replicas are electing one",
             Self::CutOff(leader) => {
                 return write!(
@@ -115,11 +118,9 @@ pub(crate) enum Problem {
 
 impl Problem {
     /// Returns the problem as the other replicas learn it.
-    pub(crate) const fn kind(&self, has_repairs: bool) -> HealthProblem {
+    pub(crate) const fn kind(&self) -> HealthProblem {
         match self {
-            Self::Diverged(_) if has_repairs => HealthProblem::NeedsRepair,
-            Self::Repairing => HealthProblem::NeedsRepair,
-            Self::Diverged(_) => HealthProblem::Diverged,
+            Self::Diverged(_) | Self::Repairing => HealthProblem::NeedsRepair,
             Self::NoWorker(_) => HealthProblem::NoWorker,
             Self::NoSpace => HealthProblem::NoSpace,
             Self::Unfit(HostFault::FullDisk) => HealthProblem::FullDisk,

@@ -11,7 +11,7 @@ use super::health::{CopyAction, FoundDifference, LocalStatus, PlannedChange, pre
 use crate::machine::SkippedStep;
 use crate::raft::Committed;
 use crate::reconcile::FinishedJob;
-use crate::replica::base::{Phase, RejoinReason};
+use crate::replica::base::Phase;
 use crate::replica::events::{Action, CodeAction, NamedStep, WorkerAction};
 
 impl Replica {
@@ -109,9 +109,6 @@ impl Replica {
         let Some(SkippedStep { index, method }) = self.base.machine.take_overruled_skip() else {
             return;
         };
-        if !self.base.facts().has_repairs() {
-            return self.rejoin(RejoinReason::RanSkippedCall);
-        }
         let found = FoundDifference::of_method(DifferenceKind::RanSkippedCall, index, method);
         self.copies.diverge(found, self.base.facts(), &mut self.actions);
     }

@@ -196,9 +196,7 @@ impl Requests {
                 self.submit(connection, Command::Cancel(call))
             }
             Request::Deadline(call, left) => {
-                if facts.machine.state().has_containment()
-                    && self.new_deadlines.len() < NEW_DEADLINES_MAX
-                {
+                if self.new_deadlines.len() < NEW_DEADLINES_MAX {
                     self.set_deadline(call, left, facts.now());
                     self.new_deadlines.push((call, left));
                 }
@@ -285,10 +283,9 @@ impl Requests {
         if is_read {
             self.reads.push(connection, ReadKind::Call(call));
         } else {
-            let version = facts.machine.state().view.version;
             let command = match self.connections.lack(connection) {
-                Some(lack) if version >= Version::V4 => Command::LimitedCall(call, lack),
-                _ => Command::Call(call),
+                Some(lack) => Command::LimitedCall(call, lack),
+                None => Command::Call(call),
             };
             self.add_pending(connection, command);
         }

@@ -12,7 +12,7 @@
 //! A peer gets the last checkpoint and the log after it, so that needs no quorum. It waits for a
 //! newer one only if the members or the code have changed since.
 //!
-//! `version1` has what a cluster of that version does instead.
+//! `version1` has what a replica does until the version of such a cluster is raised.
 //!
 //! # States that can't be saved
 //!
@@ -27,8 +27,6 @@
 //! - `checkpoint.txt`: a checkpoint, and a slow store
 //! - `snapshot_lagging_follower.txt`: a follower lags behind the log
 //! - `backup.txt`: a backup, and a cluster that starts from it
-//! - `version1_sets.txt`: a dump for a state with sets
-//! - `version1_fallback.txt`: no new dump can be committed
 
 mod checkpoints;
 mod crashed_checkpoint;
@@ -43,7 +41,6 @@ use concoord_protocol::call::ConnectionId;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{Answer, SnapshotMetadata};
 use concoord_protocol::quota::{DiskStatus, QuotaStatus};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, Member, ReplicaId, View};
 use concoord_store::{Checkpoint, Summaries};
 use tracing::Level;
@@ -53,7 +50,7 @@ use self::checkpoints::Checkpoints;
 use self::crashed_checkpoint::CrashedCheckpoint;
 use self::digests::Digests;
 pub(crate) use self::digests::StoreDigest;
-use self::version1::Dumps;
+use self::version1::Dump;
 use self::witness_log::WitnessLog;
 use crate::error::RestoreError;
 use crate::format::durable::{Content, Persist, Record, Snapshot};
@@ -90,7 +87,8 @@ pub(crate) struct Snapshots {
     summaries: Summaries,
     meter: UsageMeter,
     disks: Disks,
-    dumps: Dumps,
+    /// Only while the cluster has version 1.
+    dump: Option<Dump>,
     schedule: SaveSchedule,
     backups: Vec<Backup>,
     /// Since when a peer has waited for a snapshot.
@@ -117,7 +115,7 @@ struct Failure {
     pause: Duration,
 }
 
-/// When a durable replica writes a snapshot file: a witness, or any in version 1.
+/// When a durable witness writes a snapshot file.
 #[derive(Default)]
 struct SaveSchedule {
     /// Bytes of log that were written since the last snapshot.
@@ -161,8 +159,7 @@ impl Snapshots {
     }
 
     /// The replica has applied the log that it found on its disk.
-    pub(crate) fn replayed(&mut self, parts: &mut Capturing<'_>) {
-        self.discard();
+    pub(crate) fn replayed(&self, parts: &mut Capturing<'_>) {
         self.keep_log(parts);
     }
 
@@ -185,8 +182,7 @@ impl Snapshots {
 
     /// This replica continues from that snapshot.
     pub(crate) fn installed(&mut self, snapshot: &Snapshot, parts: &mut Capturing<'_>) {
-        self.install_fallback(snapshot, parts);
-        self.discard();
+        self.dump = Dump::of(snapshot, parts.machine);
         self.meter.note_checkpoint(snapshot.index, parts.machine);
         let answers = parts.machine.state().answers;
         self.checkpoints.restart(snapshot, parts.config.member.durable, answers);
@@ -216,24 +212,19 @@ impl Snapshots {
     /// replica that started from an earlier snapshot would miss it.
     pub(crate) fn went_solo(&mut self, index: u64, parts: &mut Capturing<'_>) {
         self.required_index = index + 1;
-        self.set_fallback(None, parts);
-        self.discard();
         self.keep_log(parts);
     }
 
     /// The entry at that index has committed an upgrade. A replica that starts from an earlier
     /// snapshot needs the old Python and the old packages.
-    pub(crate) fn code_changed(&mut self, index: u64, parts: &mut Capturing<'_>) {
+    pub(crate) fn code_changed(&mut self, index: u64) {
         (self.preferred_index, self.failure) = (index, None);
-        self.replace_dumps(parts.consensus);
     }
 
     /// Keeps the log after the snapshot that a peer would get.
     fn keep_log(&self, parts: &mut Capturing<'_>) {
-        if version1::has_dumps(parts.machine) {
-            return self.keep_fallback_log(parts);
-        }
-        let index = self.checkpoints.indexes().next();
+        let dump_index = self.dump.as_ref().map(|dump| dump.position.index);
+        let index = dump_index.or_else(|| self.checkpoints.indexes().next());
         parts.consensus.keep_after(index);
         if parts.config.member.durable {
             parts.consensus.keep_on_disk_after(index);
@@ -250,9 +241,6 @@ impl Snapshots {
 
     /// Returns a checkpoint to propose, if one is needed.
     pub(crate) fn propose(&mut self, facts: Facts<'_>) -> Option<Command> {
-        if version1::has_dumps(facts.machine) {
-            return self.propose_reload(facts.machine, facts.now());
-        }
         self.checkpoints.propose(facts)
     }
 
@@ -264,7 +252,7 @@ impl Snapshots {
         parts: &mut Capturing<'_>,
     ) {
         if version1::has_dumps(parts.machine) {
-            return self.reload(at, parts);
+            return version1::reload(parts);
         }
         self.meter.note_checkpoint(at.0, parts.machine);
         self.checkpoints.begin(at, kind, parts);
@@ -274,8 +262,7 @@ impl Snapshots {
     /// Begins the checkpoint after an entry that has added a member or raised the version.
     pub(crate) fn checkpoint_view(&mut self, at: (u64, u64), parts: &mut Capturing<'_>) {
         self.preferred_index = at.0;
-        self.set_fallback(None, parts);
-        self.discard();
+        self.dump = None;
         self.checkpoint(at, CheckpointKind::Ordinary, parts);
     }
 
@@ -287,7 +274,6 @@ impl Snapshots {
     /// Adds the result of the step with that number to the snapshots after it.
     pub(crate) fn record(&mut self, number: u64, result: &StepResult) {
         self.checkpoints.record(number, result);
-        self.dumps.record(number, result);
     }
 
     /// The worker has many changed objects.
@@ -378,7 +364,7 @@ impl Snapshots {
     pub(crate) fn handle_stored(
         &mut self,
         summaries: Summaries,
-        has_repairs: bool,
+
         parts: &mut Capturing<'_>,
     ) -> Option<StoreDigest> {
         // An offer that no peer has taken would keep the store from reusing space.
@@ -386,11 +372,7 @@ impl Snapshots {
         let answers = self.checkpoints.written(parts)?;
         self.summaries = summaries;
         self.keep_log(parts);
-        Some(if has_repairs {
-            StoreDigest::of_machine(&self.summaries, answers)
-        } else {
-            StoreDigest::Whole(self.summaries.digest())
-        })
+        Some(StoreDigest::of(&self.summaries, answers))
     }
 
     /// The store of a member had that digest at a checkpoint. Returns whether this proves that the
@@ -428,12 +410,8 @@ impl Snapshots {
                 commands.push(command);
             }
         }
-        if facts.view().version >= Version::V3 {
-            self.checkpoints.bytes_max = self.disks.checkpoint_bytes_max();
-            if let Some(command) = self.disks.tick(store, facts, actions) {
-                commands.push(command);
-            }
-        }
+        self.checkpoints.bytes_max = self.disks.checkpoint_bytes_max();
+        commands.extend(self.disks.tick(store, facts, actions));
         commands
     }
 
@@ -553,7 +531,10 @@ impl Snapshots {
         }
         let has_peer_asked = parts.consensus.take_snapshot_request(Audience::Replicas);
         if version1::has_dumps(parts.machine) {
-            return self.turn_dumps(has_peer_asked, is_valid, parts);
+            if has_peer_asked {
+                self.offer_dump(parts);
+            }
+            return;
         }
         self.checkpoints.turn(parts);
         if is_valid && parts.phase.has_joined() {

@@ -66,10 +66,6 @@ impl Replica {
         if self.health.is_worker_stuck() {
             return None;
         }
-        // A durable replica may come back with the right objects.
-        if self.is_removed_for_divergence() && other.durable {
-            return None;
-        }
         // A witness has no objects, and may have deleted entries that no other replica has.
         if facts.is_witness() {
             return None;

@@ -60,7 +60,7 @@
 //! - The operator cancels the call, or its session ends: the state machine aborts the upgrade.
 //! - The deferred steps exceed their size limit: the state machine aborts the upgrade.
 //! - A replica applies the commit before it has prepared: later steps wait for its migration. If
-//!   that fails, the replica joins again and installs the migrated state of the others.
+//!   that fails, a repair gives the replica the migrated state of the leader.
 //!
 //! # Examples
 //!
@@ -69,7 +69,6 @@
 //! - `upgrade.txt`: calls continue during the migration, and wait in the pause
 //! - `upgrade_fails.txt`: the migration fails on one replica
 //! - `upgrade_leader_dies.txt`: the next leader decides
-//! - `version1_upgrade.txt`: the pause begins at once
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -208,8 +207,7 @@ impl Preparation {
         let view = facts.view();
         let mut awaited = None;
         for (member, role) in view.members.iter().filter(|(member, _)| !member.witness) {
-            // Don't wait for a learner without state. In version 1 its first snapshot may need a
-            // checkpoint, and those wait for the end of this upgrade.
+            // Don't wait for a learner without state: it has nothing to migrate.
             let lacks_state = *role == Role::Learner && facts.consensus.matched(member.id) == 0;
             match self.results.get(&member.id) {
                 Some(Err(reason)) => {

@@ -7,17 +7,17 @@ use crate::sim::{
     SECOND, add_clients, any_end, check_calls, for_seeds, recover_and_check, seeds, shuffled,
 };
 use crate::world::disk::End;
-use crate::world::{RELEASE_2_0, RELEASE_2_1, RELEASE_2_2, RELEASE_2_3, World};
+use crate::world::{RELEASE_2_3, World};
 
 const NEW: Versions = Versions::SUPPORTED;
 
-/// Returns stopped durable nodes that all have the same command, and one of the earlier releases.
+/// Returns stopped durable nodes that all have the same command, and the previous release.
 fn founders(seed: u64, count: usize) -> World {
     let mut world = World::new(seed ^ 0xF0D0_0000);
     world.durable = true;
     world.same_host = false;
     world.removes_durable = false;
-    world.release = [RELEASE_2_0, RELEASE_2_1, RELEASE_2_2, RELEASE_2_3][(seed % 4) as usize];
+    world.release = RELEASE_2_3;
     for _ in 0..count {
         let node = world.add_node();
         world.founders.push(world.address(node));
@@ -315,7 +315,7 @@ fn any_majority_serves_after_all_replicas_were_stopped_one_by_one() {
 
 #[test]
 fn founders_serve_their_first_call_with_their_highest_common_version() {
-    let releases = [RELEASE_2_0, RELEASE_2_1, RELEASE_2_2, RELEASE_2_3, NEW];
+    let releases = [RELEASE_2_3, NEW];
     for (seed, last) in (0..20).flat_map(|seed| releases.map(|last| (seed, last))) {
         let mut world = founders(seed, 3);
         for (node, release) in [NEW, NEW, last].into_iter().enumerate() {

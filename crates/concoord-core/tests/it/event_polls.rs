@@ -1,7 +1,7 @@
 //! How a replica answers polls for events, in single situations.
 
 use bytes::Bytes;
-use concoord_protocol::call::{ObjectName, Outcome, Refusal};
+use concoord_protocol::call::{ObjectName, Outcome};
 use concoord_protocol::events::{EventFilter, EventPage};
 use concoord_protocol::limits::{CLIENT_READERS_MAX, UNREAD_REPLY_BYTES};
 use concoord_protocol::message::{Answer, EVENTS_LOST, EventPoll, Request, read_event_page};
@@ -9,8 +9,8 @@ use concoord_protocol::value::Value;
 
 use crate::event_faults::keep_few_events;
 use crate::sim::{SECOND, cluster};
+use crate::world::World;
 use crate::world::clients::{ClientId, object};
-use crate::world::{RELEASE_2_0, World};
 
 fn map() -> ObjectName {
     object("concoord.object.map.Map", "items")
@@ -156,15 +156,4 @@ fn reader_beyond_the_limit_is_refused_until_another_one_is_cancelled() {
     assert_eq!(raised(&ask(&mut world, 0, &poll(after, 0))), "RefusedError");
     world.request(0, connection, Request::CancelEvents(7));
     assert_eq!(cursor(&mut world, 0), after);
-}
-
-#[test]
-fn cluster_of_version_1_refuses_polls_and_logs_nothing() {
-    let mut world = World::new(1);
-    world.release = RELEASE_2_0;
-    cluster(&mut world, 1);
-    let applied = world.digests()[0].0;
-    let outcome = ask(&mut world, 0, &poll(None, 0));
-    assert!(matches!(outcome, Outcome::Refused(Refusal::NoSuchMethod { .. })), "{outcome:?}");
-    assert_eq!(world.digests()[0].0, applied);
 }

@@ -4,12 +4,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use concoord_core::format::durable::{Persist, Record, RecordKind, Recovered, Snapshot};
+use concoord_core::format::durable::{Persist, Record, RecordKind, Recovered};
 use concoord_core::format::entry::Command;
-use concoord_core::peer::PeerMessage;
+use concoord_core::peer::{PeerMessage, StepReport};
 use concoord_core::replica::{
     Action, Config, Event, Hosting, QuotaConfig, Replica, SavedChanges, WorkerAction,
 };
+use concoord_protocol::activity::{RunTime, WorkerReport};
 use concoord_protocol::address::Address;
 use concoord_protocol::call::{
     Call, ConnectionId, IdempotencyKey, ObjectName, Origin, Outcome, Refusal, SessionId,
@@ -17,19 +18,18 @@ use concoord_protocol::call::{
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::limits::{
     CONNECTION_BYTES_MAX, CONNECTION_HOSTED_READS_MAX, FORWARDED_WAITING_BYTES_MAX,
-    HOSTED_READS_BYTES_MAX, LOG_BYTES_MAX, RESULT_BYTES_MAX, SESSION_REPLY_BYTES_MAX,
-    UNFINISHED_BYTES_MAX, WAITING_BYTES_MAX,
+    HOSTED_READS_BYTES_MAX, RESULT_BYTES_MAX, SESSION_REPLY_BYTES_MAX, UNFINISHED_BYTES_MAX,
+    WAITING_BYTES_MAX,
 };
-use concoord_protocol::message::{Answer, HostedCall, Request, SnapshotId, StepProgress, Welcome};
+use concoord_protocol::message::{Answer, HostedCall, Request, StepProgress, Welcome};
+use concoord_protocol::unit::{Attempt, Culprit, MethodName};
 use concoord_protocol::view::{ClusterId, ForkPoint, Member, ReplicaId, Role, View};
 use concoord_store::{NamedChanges, Tables};
 
 use crate::list::LIST;
-use crate::world::{RELEASE_2_0, RELEASE_2_1};
 
 const TICK: Duration = Duration::from_millis(10);
 const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
-const HOUR: Duration = Duration::from_secs(3600);
 const MIB: usize = 1 << 20;
 
 /// A replica and the actions that a test has not looked at yet.
@@ -48,12 +48,8 @@ struct Harness {
     skipped: Vec<u64>,
     /// Checkpoints for which the worker was asked to save its changes.
     open_changes: Vec<u64>,
-    /// Dumps of version 1 that the worker was asked for, of the state as it is and at checkpoints.
-    snapshots: Vec<SnapshotId>,
-    checkpoints: Vec<SnapshotId>,
     /// Writes that are not persisted yet.
     persists: Vec<Persist>,
-    saves: Vec<Snapshot>,
     notes: Vec<String>,
     sessions: Vec<SessionId>,
     sequence: u64,
@@ -73,15 +69,6 @@ impl Harness {
         harness
     }
 
-    /// Starts a replica of version 2, which has no gate: only bytes limit what the worker gets.
-    fn without_gate(sessions: u64, session_timeout: Duration) -> Self {
-        let mut config = Config { session_timeout, ..config(false) };
-        config.member.versions = RELEASE_2_1;
-        let mut harness = Self::wrap(Replica::new(config, hosting()));
-        harness.serve(sessions);
-        harness
-    }
-
     fn wrap(replica: Replica) -> Self {
         Self {
             replica,
@@ -93,10 +80,7 @@ impl Harness {
             drains: vec![],
             skipped: vec![],
             open_changes: vec![],
-            snapshots: vec![],
-            checkpoints: vec![],
             persists: vec![],
-            saves: vec![],
             notes: vec![],
             sessions: vec![],
             sequence: 0,
@@ -153,16 +137,11 @@ impl Harness {
                 Action::Answer(connection, answer) => self.answers.push((connection, answer)),
                 Action::Disconnect(connection) => self.disconnected.push(connection),
                 Action::Drain(connection) => self.drains.push(connection),
-                Action::Worker(WorkerAction::Skip(number)) => self.skipped.push(number),
+                Action::Worker(WorkerAction::SkipUnit(number, _)) => self.skipped.push(number),
                 Action::Worker(WorkerAction::SaveChanges(number, _)) => {
                     self.open_changes.push(number);
                 }
-                Action::Worker(WorkerAction::Snapshot(id)) => self.snapshots.push(id),
-                Action::Worker(WorkerAction::Checkpoint(id, _)) => {
-                    self.checkpoints.push(id);
-                }
                 Action::Persist(persist) => self.persists.push(persist),
-                Action::Save(snapshot) => self.saves.push(snapshot),
                 Action::Note(_, text) => self.notes.push(text),
                 _ => {}
             }
@@ -210,6 +189,18 @@ impl Harness {
         let given = self.open_bytes();
         assert!((MIB..=UNFINISHED_BYTES_MAX + MIB).contains(&given), "{given}");
         calls
+    }
+
+    /// The same as [`Self::fill`], and then closes these sessions. That lets their calls pass the gate, so the
+    /// worker is full, and all further commands wait in the queue. Returns the number of calls and ends of sessions.
+    fn fill_past_gate(&mut self, sessions: usize) -> usize {
+        let calls = self.fill(sessions);
+        for at in 0..sessions {
+            let close = Request::Close(self.sessions[at]);
+            self.step(Event::Request(ConnectionId(at as u64 + 1), close));
+        }
+        assert!(self.open_bytes() >= UNFINISHED_BYTES_MAX, "{}", self.open_bytes());
+        calls + sessions
     }
 
     /// Lets the worker run calls until none are left. Returns how many.
@@ -272,12 +263,6 @@ fn config(durable: bool) -> Config {
         greeted_by: None,
         backlog_limit: None,
     }
-}
-
-/// Returns the same for a replica of release 2.0.
-fn old_config(durable: bool) -> Config {
-    let config = config(durable);
-    Config { member: Member { versions: RELEASE_2_0, ..config.member.clone() }, ..config }
 }
 
 fn hosting() -> Hosting {
@@ -350,8 +335,8 @@ fn calls_of_disconnected_clients_leave_the_gate() {
 
 #[test]
 fn queued_calls_of_disconnected_clients_are_dropped() {
-    let mut harness = Harness::without_gate(5, HOUR);
-    let calls = harness.fill(4);
+    let mut harness = Harness::new(5);
+    let calls = harness.fill_past_gate(4);
     for connection in 10..20 {
         for _ in 0..30 {
             harness.call(4, connection, "append", MIB);
@@ -363,24 +348,28 @@ fn queued_calls_of_disconnected_clients_are_dropped() {
         harness.step(Event::Disconnected(ConnectionId(connection)));
     }
     assert_eq!(harness.finish_work(), calls);
-    assert_eq!(harness.replica.status().sessions, 5);
+    assert_eq!(harness.replica.status().sessions, 1);
 }
 
 #[test]
-fn forwarded_calls_wait_in_bounded_memory() {
-    let mut harness = Harness::without_gate(5, HOUR);
-    let calls = harness.fill(4);
+fn forwarded_calls_of_built_in_objects_wait_in_bounded_memory() {
+    let mut harness = Harness::new(5);
+    harness.fill_past_gate(4);
+    let queued = |harness: &Harness| {
+        let lengths = harness.replica.queue_lengths();
+        lengths.into_iter().find(|(name, _)| *name == "proposals").unwrap().1 as usize
+    };
+    let before = queued(&harness);
     for _ in 0..100 {
-        let call = harness.next_call(4, "append", MIB);
+        let mut call = harness.next_call(4, "append", MIB);
+        call.object.class = "concoord.object.log.Log".into();
         harness.forward(Command::Call(call));
     }
     let most = FORWARDED_WAITING_BYTES_MAX / MIB;
-    let done = harness.finish_work() - calls;
-    assert!((most - 1..=most).contains(&done), "{done}");
-    // There is room for new calls.
-    let call = harness.next_call(4, "append", MIB);
-    harness.forward(Command::Call(call));
-    assert_eq!(harness.finish_work(), 1);
+    let added = queued(&harness) - before;
+    assert!((most - 1..=most).contains(&added), "{added}");
+    harness.finish_work();
+    assert_eq!(queued(&harness), 0);
 }
 
 #[test]
@@ -459,15 +448,15 @@ fn large_results_of_many_connections_take_turns_within_the_budget() {
 
 #[test]
 fn repeated_forwarded_requests_open_one_session() {
-    let mut harness = Harness::without_gate(4, HOUR);
-    harness.fill(4);
+    let mut harness = Harness::new(4);
+    harness.fill_past_gate(4);
     for _ in 0..10 {
         harness.forward(Command::Open(ReplicaId(2), ConnectionId(1), Origin::default()));
     }
     harness.finish_work();
-    assert_eq!(harness.replica.status().sessions, 5);
+    assert_eq!(harness.replica.status().sessions, 1);
     harness.forward(Command::Open(ReplicaId(2), ConnectionId(1), Origin::default()));
-    assert_eq!(harness.replica.status().sessions, 6);
+    assert_eq!(harness.replica.status().sessions, 2);
 }
 
 /// The client has moved from this replica to the other one.
@@ -485,12 +474,13 @@ fn forwarded_call_survives_the_end_of_its_earlier_connection() {
 /// Skipping the call makes room for others.
 #[test]
 fn call_that_crashes_a_lagging_worker_is_skipped() {
-    let mut harness = Harness::without_gate(4, HOUR);
-    let calls = harness.fill(4);
-    let deadly = harness.open_calls.remove(0).number;
-    harness.step(Event::CallCrashed(deadly));
+    let mut harness = Harness::new(4);
+    let calls = harness.fill_past_gate(4);
+    let HostedCall { number: deadly, first_token: step, .. } = harness.open_calls.remove(0);
+    let report =
+        StepReport { attempt: Attempt { step, skips: 0 }, culprit: Some(Culprit::default()) };
+    harness.step(Event::VerdictNeeded(deadly, report));
     assert_eq!(harness.skipped, [deadly]);
-    assert!(harness.open_bytes() <= UNFINISHED_BYTES_MAX + MIB);
     let crashed = Outcome::Refused(Refusal::ObjectCrashed);
     harness.step(Event::Done(vec![StepProgress::Ended(deadly, crashed)], None));
     assert_eq!(harness.finish_work(), calls - 1);
@@ -522,9 +512,8 @@ fn replica_is_not_ready_while_no_worker_can_be_started() {
 fn status_reports_workers_that_crash_on_a_call_that_ran_before() {
     let mut harness = Harness::new(1);
     harness.call(0, 1, "append", 0);
-    let number = harness.open_calls[0].number;
     assert_eq!((harness.work(), harness.reason()), (1, None));
-    harness.step(Event::CallCrashed(number));
+    harness.step(Event::WorkerStuck);
     let reason = harness.reason().unwrap();
     assert!(reason.contains("has run before"), "{reason}");
     harness.advance(Duration::from_secs(1));
@@ -558,12 +547,12 @@ fn session_that_acknowledges_no_replies_expires() {
 /// Even if the log has no room for it for a long time.
 #[test]
 fn expiry_of_a_session_is_proposed_once() {
-    let mut harness = Harness::without_gate(5, HOUR);
+    let mut harness = Harness::new(5);
     exceed_reply_limit(&mut harness);
     // The other sessions move to the first four connections.
     harness.sessions.rotate_left(1);
     (2..=5).for_each(|number| harness.step(Event::Disconnected(ConnectionId(number))));
-    harness.fill(4);
+    harness.fill_past_gate(4);
     harness.advance(Duration::from_secs(3));
     let ends = harness.notes.iter().filter(|text| text.contains("does not acknowledge replies"));
     assert_eq!(ends.count(), 1);
@@ -572,8 +561,8 @@ fn expiry_of_a_session_is_proposed_once() {
 #[test]
 fn session_that_returns_before_its_expiry_is_logged_stays_alive() {
     let timeout = Duration::from_secs(3);
-    let mut harness = Harness::without_gate(3, timeout);
-    harness.fill(2);
+    let mut harness = Harness::with_timeout(6, timeout);
+    harness.fill_past_gate(4);
     harness.advance(timeout / 2);
     let alive = |harness: &mut Harness, at: usize| {
         let session = harness.sessions[at];
@@ -587,13 +576,13 @@ fn session_that_returns_before_its_expiry_is_logged_stays_alive() {
     };
     // The other sessions are silent for too long, but the log has no room for their expiry.
     harness.advance(timeout);
-    let here = ConnectionId(1);
-    assert_eq!(alive(&mut harness, 0), Some((here, Answer::Alive(harness.sessions[0]))));
+    let here = ConnectionId(5);
+    assert_eq!(alive(&mut harness, 4), Some((here, Answer::Alive(harness.sessions[4]))));
     harness.finish_work();
     harness.advance(timeout / 2);
-    assert_eq!(alive(&mut harness, 0), Some((here, Answer::Alive(harness.sessions[0]))));
-    let over = Answer::Expired(harness.sessions[2]);
-    assert_eq!(alive(&mut harness, 2), Some((ConnectionId(3), over)));
+    assert_eq!(alive(&mut harness, 4), Some((here, Answer::Alive(harness.sessions[4]))));
+    let over = Answer::Expired(harness.sessions[5]);
+    assert_eq!(alive(&mut harness, 5), Some((ConnectionId(6), over)));
 }
 
 /// Gives the first session more unacknowledged replies than a session may have. They are replies of
@@ -704,7 +693,11 @@ fn large_replies_are_sent_as_the_connection_takes_them() {
 #[test]
 fn unread_replies_limit_concurrent_reads() {
     const ASKED: usize = 3 * CONNECTION_HOSTED_READS_MAX;
-    let mut harness = Harness::without_gate(2, HOUR);
+    let mut harness = Harness::new(2);
+    // Otherwise the estimated time of the reads would be the tighter limit.
+    let length = MethodName { class: LIST.class.clone(), method: "length".into() };
+    let methods = [(length, RunTime::of_one(Duration::from_micros(1)))].into();
+    harness.step(Event::WorkerReport(WorkerReport { methods, ..WorkerReport::default() }.into()));
     harness.answers.clear();
     for _ in 0..ASKED {
         harness.call(0, 1, "length", 0);
@@ -734,75 +727,32 @@ fn unread_replies_limit_concurrent_reads() {
 }
 
 /// What a durable replica finds after it has persisted these writes.
-fn recovered(persists: Vec<Persist>, snapshot: Option<Snapshot>) -> Recovered {
+fn recovered(persists: Vec<Persist>) -> Recovered {
     let first = persists.iter().find_map(|persist| persist.snapshot.clone());
     let records = persists.into_iter().flat_map(|persist| persist.records).collect();
-    Recovered { snapshot: snapshot.or(first).unwrap(), records }
+    Recovered { snapshot: first.unwrap(), records }
 }
 
-/// The data of a replica of version 1 that crashed. Its log contains a request for a checkpoint, followed by
-/// more entries than a replica keeps once they are committed. It had not learned that any of them
-/// were committed.
+/// The data of a replica that has crashed after a call.
 fn crashed_before_checkpoint() -> Recovered {
-    let mut harness = Harness::wrap(Replica::new(old_config(true), hosting()));
+    let mut harness = Harness::wrap(Replica::new(config(true), hosting()));
     let mut persisted_data = harness.serve(1);
-    for _ in 0..8 {
-        harness.call(0, 1, "append", MIB / 5);
-        persisted_data.extend(harness.persist_all());
-    }
-    // The calls below are proposed after the request for the checkpoint.
-    let id = harness.snapshots.pop().expect("a snapshot is due");
-    harness.replica.step(Event::SetsFound(id));
-    for _ in 0..2 * LOG_BYTES_MAX / (MIB / 5) {
-        harness.call(0, 1, "append", MIB / 5);
-    }
+    harness.call(0, 1, "append", 1);
     harness.advance(2 * TICK);
     persisted_data.append(&mut harness.persists);
-    recovered(persisted_data, None)
-}
-
-/// The burst is so long that the log is truncated beyond the checkpoint before the snapshot is
-/// there.
-#[test]
-fn checkpoint_during_a_burst_precedes_the_remaining_log() {
-    let before = crashed_before_checkpoint();
-    let is_entry = |record: &Record| record.kind == RecordKind::Entry;
-    let last = before.records.iter().rfind(|record| is_entry(record)).unwrap().index;
-    let replica = Replica::recover(old_config(true), hosting(), before.clone()).unwrap();
-    let mut harness = Harness::wrap(replica);
-    let mut persists = Vec::new();
-    // A snapshot is under way. One tick later the replica no longer keeps the log for it.
-    harness.advance(2 * TICK);
-    assert_eq!((harness.snapshots.len(), harness.checkpoints.len()), (1, 0));
-    while harness.checkpoints.is_empty() {
-        harness.advance(TICK);
-        persists.extend(harness.persist_all());
-        assert!(harness.now < Duration::from_secs(10), "there is no checkpoint");
-    }
-    assert!(harness.replica.applied() >= last, "the entries come in one burst");
-    harness.step(Event::Snapshot(harness.checkpoints[0], Ok(Bytes::new())));
-    let saved = harness.saves.pop().expect("a snapshot is due");
-    let at = before.records.iter().rfind(|record| is_entry(record) && record.index == saved.index);
-    assert_eq!(saved.term, at.unwrap().term);
-
-    let records = [before.records, recovered(persists, Some(saved.clone())).records].concat();
-    let recovered = Recovered { snapshot: saved.clone(), records };
-    let mut harness =
-        Harness::wrap(Replica::recover(old_config(true), hosting(), recovered).unwrap());
-    harness.serve(0);
-    assert!(harness.replica.applied() >= last, "the entries after the snapshot were acknowledged");
+    recovered(persisted_data)
 }
 
 /// A learner that was forced to continue alone once persisted such a view.
 #[test]
 fn view_without_a_voter_is_refused_with_advice() {
     let mut found = crashed_before_checkpoint();
-    let mut view = View::first(ClusterId(1), old_config(true).member, ForkPoint::default());
+    let mut view = View::first(ClusterId(1), config(true).member, ForkPoint::default());
     (view.recovery_epoch, view.members[0].1) = (1, Role::Learner);
     let payload = postcard::to_stdvec(&view).unwrap().into();
     let index = found.snapshot.index;
     found.records.push(Record { kind: RecordKind::Alone, index, term: 9, payload });
-    let refused = Replica::recover(old_config(true), hosting(), found).err().unwrap().to_string();
+    let refused = Replica::recover(config(true), hosting(), found).err().unwrap().to_string();
     assert!(refused.contains("concoord rebuild"), "{refused}");
 }
 
@@ -818,7 +768,7 @@ fn malformed_entry_is_an_error() {
     {
         found.records.push(Record { kind, index, term: 9, payload });
     }
-    let refused = Replica::recover(old_config(true), hosting(), found).err().unwrap().to_string();
+    let refused = Replica::recover(config(true), hosting(), found).err().unwrap().to_string();
     assert!(refused.contains(&format!("entry {index} can't be decoded")), "{refused}");
 }
 
@@ -845,11 +795,9 @@ fn newcomer_is_added_once_it_answers_at_its_address() {
     assert_eq!(members(&harness), 2);
 }
 
-/// Answers the request to save the hosted objects, in either version. Returns whether there was one.
+/// Answers the request to save the hosted objects. Returns whether there was one.
 fn save(harness: &mut Harness, result: Result<(), ExternalError>) -> bool {
-    if let Some(id) = harness.snapshots.pop() {
-        harness.step(Event::Snapshot(id, result.map(|()| Bytes::new())));
-    } else if let Some(number) = harness.open_changes.pop() {
+    if let Some(number) = harness.open_changes.pop() {
         let complete = |()| SavedChanges::Complete(Tables::new(), NamedChanges::default());
         harness.step(Event::Changes(number, result.map_or_else(SavedChanges::Failed, complete)));
     } else {
@@ -860,32 +808,30 @@ fn save(harness: &mut Harness, result: Result<(), ExternalError>) -> bool {
 
 #[test]
 fn state_that_cannot_be_saved_is_reported_and_tried_ever_more_rarely() {
-    for config in [config(false), old_config(false)] {
-        // Comparisons make partial checkpoints, at their own pace.
-        let config = Config { compare_interval: Duration::from_hours(1), ..config };
-        let mut harness = Harness::wrap(Replica::new(config, hosting()));
-        harness.serve(1);
-        harness.step(Event::Request(ConnectionId(1), Request::Backup));
-        let mut attempts = Vec::new();
-        while attempts.len() < 8 {
-            if save(&mut harness, Err("a lambda".into())) {
-                attempts.push(harness.now);
-            }
-            harness.advance(TICK);
-            assert!(harness.now < Duration::from_secs(200), "{attempts:?}");
+    // Comparisons make partial checkpoints, at their own pace.
+    let config = Config { compare_interval: Duration::from_hours(1), ..config(false) };
+    let mut harness = Harness::wrap(Replica::new(config, hosting()));
+    harness.serve(1);
+    harness.step(Event::Request(ConnectionId(1), Request::Backup));
+    let mut attempts = Vec::new();
+    while attempts.len() < 8 {
+        if save(&mut harness, Err("a lambda".into())) {
+            attempts.push(harness.now);
         }
-        let pauses = Vec::from_iter(attempts.windows(2).map(|pair| (pair[1] - pair[0]).as_secs()));
-        assert_eq!(pauses, [1, 2, 4, 8, 16, 30, 30]);
-        let status = harness.replica.status();
-        assert_eq!((status.ready, &*status.reason), (true, "the state can't be saved: a lambda"));
-
-        // A backup does not wait for the pause, and its success ends the report.
-        harness.step(Event::Request(ConnectionId(1), Request::Backup));
-        assert!(save(&mut harness, Ok(())), "the worker is asked at once");
-        assert_eq!(harness.replica.status().reason, "");
-        harness.advance(Duration::from_secs(40));
-        assert!(!save(&mut harness, Ok(())));
+        harness.advance(TICK);
+        assert!(harness.now < Duration::from_secs(200), "{attempts:?}");
     }
+    let pauses = Vec::from_iter(attempts.windows(2).map(|pair| (pair[1] - pair[0]).as_secs()));
+    assert_eq!(pauses, [1, 2, 4, 8, 16, 30, 30]);
+    let status = harness.replica.status();
+    assert_eq!((status.ready, &*status.reason), (true, "the state can't be saved: a lambda"));
+
+    // A backup does not wait for the pause, and its success ends the report.
+    harness.step(Event::Request(ConnectionId(1), Request::Backup));
+    assert!(save(&mut harness, Ok(())), "the worker is asked at once");
+    assert_eq!(harness.replica.status().reason, "");
+    harness.advance(Duration::from_secs(40));
+    assert!(!save(&mut harness, Ok(())));
 }
 
 #[test]

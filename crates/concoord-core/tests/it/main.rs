@@ -18,6 +18,7 @@ mod hosted_replica;
 mod list;
 mod logged_notices;
 mod member_changes;
+mod old_versions;
 #[cfg(false)] // `tests/long/planted` enables it.
 mod planted;
 mod regressions;

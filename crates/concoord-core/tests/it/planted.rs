@@ -18,8 +18,8 @@ use crate::sim::{
 use crate::slow_units::{any_speeds, cold_workers, overload, silent_members};
 use crate::store_faults::{damaged_store, names};
 use crate::upgrade_faults::upgrades;
+use crate::world::World;
 use crate::world::disk::End;
-use crate::world::{RELEASE_2_0, World};
 
 /// How many seeds are tried before a bug counts as not found.
 const SEEDS: u64 = 600;
@@ -267,7 +267,7 @@ fn going_solo_after_a_missed_removal_is_found() {
 fn a_missing_fallback_snapshot_is_found() {
     is_found("no-fallback-snapshot", &[CALL_UNANSWERED], |seed| {
         let mut world = World::new(seed);
-        world.release = RELEASE_2_0;
+
         lagging_quorum(&mut world);
         recover_and_check(&mut world);
         world

@@ -7,12 +7,11 @@ use concoord_protocol::limits::{
     ARGUMENT_BYTES_MAX, CHECKPOINT_ENTRY_BYTES, CONNECTION_SESSIONS_MAX, FORWARDED_BYTES_MAX,
 };
 use concoord_protocol::message::{Answer, Request};
-use concoord_protocol::version::Versions;
 use concoord_protocol::view::Role;
 
 use crate::sim::{SECOND, check_calls, cluster, recover_and_check, seeds};
+use crate::world::World;
 use crate::world::disk::End;
-use crate::world::{RELEASE_2_0, RELEASE_2_2, World};
 
 /// Adds a replica through a member, and waits until a member knows that the newcomer votes. Returns
 /// `None` if the newcomer knows it, too.
@@ -64,9 +63,7 @@ fn lagging_member_that_a_quorum_needs_gets_the_last_checkpoint() {
     let received = |world: &World| world.counts().get("snapshot received").copied();
     for seed in seeds(20) {
         let mut world = World::new(seed);
-        if seed % 2 == 1 {
-            world.release = RELEASE_2_0;
-        }
+
         lagging_quorum(&mut world);
         let before = received(&world);
         recover_and_check(&mut world);
@@ -97,24 +94,18 @@ pub(crate) fn lagging_quorum(world: &mut World) {
 /// A lagging replica may need all entries since the last checkpoint.
 #[test]
 fn state_gets_a_new_checkpoint_after_a_long_log() {
-    for (release, event, log_bytes) in [
-        (Versions::SUPPORTED, "changes saved", CHECKPOINT_ENTRY_BYTES),
-        (RELEASE_2_0, "dump reloaded", 32 << 20),
-    ] {
-        let checkpoints = |world: &World| world.counts().get(event).copied();
-        let mut world = World::new(7);
-        (world.hosted, world.has_sets, world.padding) = (true, true, 200_000);
-        (world.release, world.snapshot_bytes) = (release, 1 << 30);
-        cluster(&mut world, 2);
-        world.run_for(SECOND);
-        let before = checkpoints(&world);
-        world.add_client(log_bytes / 200_000);
-        world.run_until(60 * SECOND, World::are_clients_done);
-        assert_eq!(checkpoints(&world), before, "the checkpoint came too early");
-        world.add_client(100);
-        world
-            .wait_for(60 * SECOND, |world| world.are_clients_done() && checkpoints(world) > before);
-    }
+    let checkpoints = |world: &World| world.counts().get("changes saved").copied();
+    let mut world = World::new(7);
+    (world.hosted, world.has_sets, world.padding) = (true, true, 200_000);
+    world.snapshot_bytes = 1 << 30;
+    cluster(&mut world, 2);
+    world.run_for(SECOND);
+    let before = checkpoints(&world);
+    world.add_client(CHECKPOINT_ENTRY_BYTES / 200_000);
+    world.run_until(60 * SECOND, World::are_clients_done);
+    assert_eq!(checkpoints(&world), before, "the checkpoint came too early");
+    world.add_client(100);
+    world.wait_for(60 * SECOND, |world| world.are_clients_done() && checkpoints(world) > before);
 }
 
 /// Many large calls arrive in one turn, at the leader and at a follower.
@@ -635,27 +626,6 @@ fn member_is_not_removed_while_the_others_may_be_dead() {
         world.run_for(SECOND / 2);
         world.heal();
         world.run_for(2 * SECOND);
-        check_calls(&mut world);
-    }
-}
-
-/// This member has a reason to leave, and to rejoin with the state of the others.
-#[test]
-fn member_does_not_leave_to_rejoin_while_the_others_may_be_dead() {
-    for seed in seeds(10) {
-        let mut world = World::new(seed);
-        (world.same_host, world.hosted, world.release) = (false, true, RELEASE_2_2);
-        cluster(&mut world, 3);
-        check_calls(&mut world);
-        let leader = world.leader();
-        let (leaves, dies) = ((leader + 1) % 3, (leader + 2) % 3);
-        let id = world.id(leaves);
-        world.crash(dies, End::Killed);
-        world.run_for(SECOND / 5);
-        // No checkpoint has these calls, so a new worker repeats them.
-        check_calls(&mut world);
-        world.break_worker(leaves);
-        world.wait_for(30 * SECOND, |world| world.id(leaves) != id);
         check_calls(&mut world);
     }
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::history::check;
 use crate::world::checks::{Counts, HANDOVER_FOR_PAUSES, QUORUM_LOST_BY_REMOVAL};
 use crate::world::disk::End;
-use crate::world::{RELEASE_2_0, RELEASE_2_1, RELEASE_2_2, RELEASE_2_3, Time, World};
+use crate::world::{RELEASE_2_3, Time, World};
 
 pub(crate) const SECOND: Time = 1_000_000;
 
@@ -139,15 +139,12 @@ pub(crate) fn all(rows: &[&[&'static str]]) -> Vec<&'static str> {
     rows.concat()
 }
 
-/// Lets some clusters stay at version 1, some raise the version from an earlier one, and some
+/// Lets some clusters stay at the version of the previous release, some raise it, and some
 /// workers crash or fail at checkpoints.
 pub(crate) fn vary_checkpoints(world: &mut World) {
     match world.random.below(6) {
-        0 => world.release = RELEASE_2_0,
-        1 => world.first_release = Some(RELEASE_2_0),
-        2 => world.first_release = Some(RELEASE_2_3),
-        3 => world.first_release = Some(RELEASE_2_1),
-        4 => world.first_release = Some(RELEASE_2_2),
+        0 => world.release = RELEASE_2_3,
+        1 | 2 => world.first_release = Some(RELEASE_2_3),
         _ => {}
     }
     world.failed_checkpoints_percent = [0, 5, 20][world.random.below(3) as usize];
@@ -253,8 +250,7 @@ pub(crate) fn survive_faults(seed: u64) -> World {
 }
 
 /// Additional events with workers.
-const HOSTED: [&str; 6] = [
-    "dump reloaded",
+const HOSTED: [&str; 5] = [
     "checkpoint incomplete",
     "version raised",
     "worker crashed",

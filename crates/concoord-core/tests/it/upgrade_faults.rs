@@ -35,11 +35,11 @@ fn crashing_call_is_skipped_although_a_voter_is_behind_the_log() {
     upgrades(449);
 }
 
-/// The checkpoint before a commit fails at one replica, and the other two are about to leave.
+/// The checkpoint before a commit fails at one replica, so only the state of another one can help.
 #[test]
 fn replica_whose_migration_fails_after_the_commit_is_repaired() {
-    let world = upgrades(6790);
-    assert!(world.counts().contains_key("migration failed after the commit"));
+    let world = upgrades(48);
+    assert!(world.counts().contains_key("committed upgrade lacked its checkpoint"));
     let mut notes = world.notes.iter().map(|(.., text)| text);
     assert!(notes.any(|text| text.contains("no worker could reach its state")));
 }

@@ -1,38 +1,26 @@
 //! Replicas whose worker is stalled, crashes, or can't be started.
-//!
-//! In release 2.2, a member that needs the state of the others leaves, and joins again. Later ones repair it.
 
 use concoord_protocol::call::SessionId;
 use concoord_protocol::limits::UNFINISHED_BYTES_MAX;
 use concoord_protocol::message::{Answer, Request};
-use concoord_protocol::version::Versions;
 use concoord_protocol::view::ReplicaId;
 
 use crate::sim::{SECOND, cluster, recover_and_check};
+use crate::world::World;
 use crate::world::disk::End;
-use crate::world::{RELEASE_2_2, Time, World};
 
 const HOSTING_ERROR: &str = "its source has changed";
 
 /// Starts replicas with a worker each.
 fn hosted(seed: u64, replicas: usize) -> World {
-    hosted_in(Versions::SUPPORTED, seed, replicas)
-}
-
-fn hosted_in(release: Versions, seed: u64, replicas: usize) -> World {
     let mut world = World::new(seed);
-    (world.hosted, world.release) = (true, release);
+    world.hosted = true;
     cluster(&mut world, replicas);
     world
 }
 
-const RELEASES: [Versions; 2] = [RELEASE_2_2, Versions::SUPPORTED];
-
-/// Whether a node has taken the state of the others, in the way of its release. It had the id `before`.
+/// Whether a node has taken the state of the others. It had the id `before`.
 fn has_taken_state(world: &World, node: usize, before: ReplicaId) -> bool {
-    if world.release == RELEASE_2_2 {
-        return world.id(node) != before;
-    }
     assert_eq!(world.id(node), before, "it stays a member\n{}", world.dump());
     world.repairs(node) > 0
 }
@@ -42,37 +30,6 @@ fn flood(world: &mut World, times: usize) {
     for _ in 0..4 {
         world.add_client(times * UNFINISHED_BYTES_MAX / world.padding / 4);
     }
-}
-
-/// Waits until all clients are done. Returns the largest backlog of that node's worker meanwhile.
-fn largest_backlog(world: &mut World, node: usize, limit: Time) -> usize {
-    let mut largest = 0;
-    world.run_until(limit, |world| {
-        largest = largest.max(world.backlog_bytes(node));
-        world.are_clients_done()
-    });
-    assert!(world.are_clients_done(), "{}", world.dump());
-    largest
-}
-
-/// A replica with a stalled worker has a bounded backlog, delays nobody, and continues from a
-/// snapshot.
-#[test]
-fn stalled_worker_costs_bounded_memory_on_its_replica_only() {
-    let mut world = hosted_in(RELEASE_2_2, 3, 3);
-    world.padding = 400_000;
-    let stalled = world.follower();
-    world.pause_worker(stalled, true);
-    world.add_client(4 * UNFINISHED_BYTES_MAX / 400_000);
-    let most = largest_backlog(&mut world, stalled, 300 * SECOND);
-    let given = UNFINISHED_BYTES_MAX..2 * UNFINISHED_BYTES_MAX;
-    assert!(given.contains(&most), "the backlog reached {most} bytes");
-    world.run_for(5 * SECOND);
-    assert!(world.reason(stalled).contains("behind"), "{}", world.dump());
-    world.pause_worker(stalled, false);
-    world.run_until(60 * SECOND, |world| world.reason(stalled).is_empty());
-    assert_eq!(world.reason(stalled), "");
-    recover_and_check(&mut world);
 }
 
 #[test]
@@ -108,8 +65,8 @@ fn follower_without_a_worker_confirms_no_session() {
 /// another replica helps.
 #[test]
 fn replica_whose_workers_keep_crashing_installs_a_snapshot() {
-    for (release, leads) in RELEASES.into_iter().flat_map(|it| [(it, false), (it, true)]) {
-        let mut world = hosted_in(release, 19, 3);
+    for leads in [false, true] {
+        let mut world = hosted(19, 3);
         world.add_client(100);
         world.run_until(60 * SECOND, World::are_clients_done);
         let lost = if leads { world.leader() } else { world.follower() };
@@ -125,9 +82,8 @@ fn replica_whose_workers_keep_crashing_installs_a_snapshot() {
 }
 
 /// Starts replicas whose workers have sets. The simulation compares their order after each call.
-fn with_sets(release: Versions, seed: u64, replicas: usize) -> World {
+fn with_sets(seed: u64, replicas: usize) -> World {
     let mut world = World::new(seed);
-    world.release = release;
     (world.hosted, world.has_sets, world.durable) = (true, true, seed.is_multiple_of(2));
     cluster(&mut world, replicas);
     world
@@ -135,8 +91,8 @@ fn with_sets(release: Versions, seed: u64, replicas: usize) -> World {
 
 #[test]
 fn replica_whose_worker_alone_crashes_at_a_checkpoint_copies_the_state() {
-    for seed in 0..16 {
-        let mut world = with_sets(RELEASES[seed as usize / 8], seed, 2 + seed as usize / 4 % 2);
+    for seed in 0..8 {
+        let mut world = with_sets(seed, 2 + seed as usize / 4 % 2);
         let lost = if seed % 4 < 2 { world.leader() } else { world.follower() };
         let before = world.id(lost);
         world.crash_at_checkpoints = [lost].into();
@@ -152,15 +108,15 @@ fn replica_whose_worker_alone_crashes_at_a_checkpoint_copies_the_state() {
 #[test]
 fn checkpoint_that_only_fails_elsewhere_is_not_skipped() {
     for seed in 0..4 {
-        let mut world = with_sets(RELEASE_2_2, seed, 3);
+        let mut world = with_sets(seed, 3);
         world.run_for(SECOND);
         let lost = world.follower();
         let before = world.id(lost);
         (world.crash_at_checkpoints, world.failed_checkpoints_percent) = ([lost].into(), 100);
         world.add_client(100);
-        world.wait_for(30 * SECOND, |world| has_taken_state(world, lost, before));
+        world.wait_for(30 * SECOND, |world| world.reason(lost).contains("has no worker"));
         (world.crash_at_checkpoints, world.failed_checkpoints_percent) = ([].into(), 0);
-        world.wait_for(90 * SECOND, World::is_complete);
+        world.wait_for(90 * SECOND, |world| has_taken_state(world, lost, before));
         recover_and_check(&mut world);
     }
 }
@@ -169,7 +125,7 @@ fn checkpoint_that_only_fails_elsewhere_is_not_skipped() {
 fn calls_continue_if_all_workers_crash_at_checkpoints() {
     for seed in 0..6 {
         let replicas = 1 + seed as usize / 2;
-        let mut world = with_sets(Versions::SUPPORTED, seed, replicas);
+        let mut world = with_sets(seed, replicas);
         world.run_for(SECOND);
         let (view, _) = world.view().unwrap();
         world.crash_at_checkpoints = (0..replicas).collect();
@@ -182,52 +138,9 @@ fn calls_continue_if_all_workers_crash_at_checkpoints() {
     }
 }
 
-/// Every commit needs both members. A member that has no room for more calls leaves, and the other
-/// one continues.
-#[test]
-fn member_without_a_worker_delays_the_other_one_for_a_limited_time() {
-    for durable in [false, true] {
-        let mut world = World::new(7);
-        (world.hosted, world.padding, world.durable) = (true, 400_000, durable);
-        world.release = RELEASE_2_2;
-        cluster(&mut world, 2);
-        let workerless = world.follower();
-        world.set_hosting(workerless, Err(HOSTING_ERROR.into()));
-        flood(&mut world, 3);
-        let most = largest_backlog(&mut world, workerless, 300 * SECOND);
-        assert!((UNFINISHED_BYTES_MAX..3 * UNFINISHED_BYTES_MAX).contains(&most), "{most}");
-        // It is a member again, with a worker.
-        recover_and_check(&mut world);
-        assert_eq!(
-            (world.reason(workerless), world.view().unwrap().0.members.len()),
-            ("".into(), 2)
-        );
-    }
-}
-
-/// A member without a worker wants to leave. Its vote is needed to remove a dead member first.
-/// Until then it must store what the leader proposes, so that has to be little.
-#[test]
-fn calls_wait_while_the_vote_of_a_departing_member_is_needed() {
-    let mut world = World::new(3);
-    (world.hosted, world.padding, world.same_host) = (true, 2_000_000, false);
-    world.release = RELEASE_2_2;
-    cluster(&mut world, 3);
-    let (leader, workerless) = (world.leader(), world.follower());
-    world.set_hosting(workerless, Err(HOSTING_ERROR.into()));
-    world.run_for(4 * SECOND);
-    world.crash(3 - leader - workerless, End::Killed);
-    // For two heartbeats, the leader takes the dead member for responsive.
-    world.run_for(SECOND / 5);
-    flood(&mut world, 8);
-    let most = largest_backlog(&mut world, workerless, 60 * SECOND);
-    assert!((UNFINISHED_BYTES_MAX..3 * UNFINISHED_BYTES_MAX).contains(&most), "{most}");
-}
-
 /// Restarts two durable replicas that must run more calls than a worker may lag behind.
-fn restart_two_with_backlog(release: Versions) -> World {
+fn restart_two_with_backlog() -> World {
     let mut world = World::new(7);
-    world.release = release;
     (world.hosted, world.padding, world.durable) = (true, 400_000, true);
     (world.snapshot_bytes, world.sends_poison) = (usize::MAX / 4, true);
     cluster(&mut world, 2);
@@ -247,8 +160,8 @@ fn restart_two_with_backlog(release: Versions) -> World {
 }
 
 /// Restarts two replicas with a backlog, and pauses their workers until one of the replicas leads.
-fn restart_two_with_full_backlog(release: Versions) -> World {
-    let mut world = restart_two_with_backlog(release);
+fn restart_two_with_full_backlog() -> World {
+    let mut world = restart_two_with_backlog();
     for node in 0..2 {
         world.pause_worker(node, true);
     }
@@ -259,9 +172,9 @@ fn restart_two_with_full_backlog(release: Versions) -> World {
 /// The commit that ends the situation must get through, however large the backlog is.
 #[test]
 fn two_replicas_continue_after_a_restart_with_a_large_backlog() {
-    for (release, dies) in RELEASES.into_iter().flat_map(|it| [(it, true), (it, false)]) {
+    for dies in [true, false] {
         let restart = if dies { restart_two_with_backlog } else { restart_two_with_full_backlog };
-        let mut world = restart(release);
+        let mut world = restart();
         if dies {
             world.crash_on_poison = (0..2).collect();
         } else {
@@ -274,35 +187,19 @@ fn two_replicas_continue_after_a_restart_with_a_large_backlog() {
     }
 }
 
-/// The calls that ran on this member alone may have been acknowledged.
-#[test]
-fn member_without_a_worker_stays_until_the_leaders_worker_has_caught_up() {
-    let mut world = restart_two_with_full_backlog(RELEASE_2_2);
-    let (leader, workerless) = (world.leader(), world.follower());
-    let before = (world.id(workerless), world.backlog_bytes(workerless));
-    world.pause_worker(workerless, false);
-    world.run_until(60 * SECOND, |world| 2 * world.backlog_bytes(workerless) < before.1);
-    world.set_hosting(workerless, Err(HOSTING_ERROR.into()));
-    world.run_for(10 * SECOND);
-    assert_eq!(world.id(workerless), before.0, "{}", world.dump());
-    world.pause_worker(leader, false);
-    world.run_until(30 * SECOND, |world| world.id(workerless) != before.0);
-    assert_ne!(world.id(workerless), before.0, "{}", world.dump());
-    recover_and_check(&mut world);
-}
-
 /// Clients that wait learn which member they wait for.
 #[test]
 fn leader_reports_which_member_accepts_no_more_entries() {
-    let mut world = hosted_in(RELEASE_2_2, 7, 2);
-    world.padding = 400_000;
+    let mut world = World::new(7);
+    world.durable = true;
+    cluster(&mut world, 2);
     let (stalled, leader) = (world.follower(), world.leader());
-    world.pause_worker(stalled, true);
-    flood(&mut world, 2);
-    world.run_for(60 * SECOND);
+    world.write_times.insert(stalled, 20 * SECOND);
+    world.add_client(5);
+    world.run_for(10 * SECOND);
     let (reason, address) = (world.reason(leader), world.address(stalled));
     assert!(reason.contains(&format!("{address} did not accept the log")), "{reason}");
-    world.pause_worker(stalled, false);
+    world.write_times.clear();
     world.run_until(60 * SECOND, World::are_clients_done);
     recover_and_check(&mut world);
     assert_eq!(world.reason(leader), "");
@@ -312,8 +209,8 @@ fn leader_reports_which_member_accepts_no_more_entries() {
 /// decision to skip it.
 #[test]
 fn member_without_a_worker_does_not_prevent_skipping_a_call() {
-    for (release, workerless) in RELEASES.into_iter().flat_map(|it| [(it, 0), (it, 1), (it, 2)]) {
-        let mut world = hosted_in(release, 11 + workerless as u64, 3);
+    for workerless in 0..3 {
+        let mut world = hosted(11 + workerless as u64, 3);
         world.sends_poison = true;
         world.crash_on_poison = (0..3).filter(|node| *node != workerless).collect();
         world.set_hosting(workerless, Err(HOSTING_ERROR.into()));

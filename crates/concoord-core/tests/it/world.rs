@@ -49,6 +49,9 @@ pub(crate) use self::worker_process::Noise;
 use self::workers::Worker;
 use crate::history::Operation;
 
+// A node of an older release runs this build with fewer versions. Below version 4, that is only good for
+// writing the log of an old cluster without faults: see `old_versions`.
+
 /// The protocol versions of release 2.0.
 pub(crate) const RELEASE_2_0: Versions = Versions { min: Version::V1, max: Version::V1 };
 
@@ -135,9 +138,6 @@ pub(crate) struct World {
     cut: BTreeSet<(usize, usize)>,
     /// Replicas that were told to stop.
     leaving: BTreeSet<ReplicaId>,
-    /// Replicas that may give up their state, since their migration has failed. A later success does not
-    /// remove them: they may be leaving already.
-    may_rejoin: BTreeSet<ReplicaId>,
     clients: Vec<Client>,
     connections: BTreeMap<ConnectionId, Connection>,
     list_clients: Vec<ListClient>,
@@ -161,8 +161,7 @@ pub(crate) struct World {
     pub(crate) reorders_messages: bool,
     /// Whether the list runs in a worker of each replica.
     pub(crate) hosted: bool,
-    /// Whether the state contains sets. Then the log determines where snapshots are made, also in
-    /// version 1.
+    /// Whether the state contains sets. Their order then depends on the checkpoints.
     pub(crate) has_sets: bool,
     /// Whether replicas persist their log.
     pub(crate) durable: bool,
@@ -267,7 +266,6 @@ impl World {
             dialling: BTreeSet::new(),
             cut: BTreeSet::new(),
             leaving: BTreeSet::new(),
-            may_rejoin: BTreeSet::new(),
             clients: Vec::new(),
             connections: BTreeMap::new(),
             list_clients: Vec::new(),

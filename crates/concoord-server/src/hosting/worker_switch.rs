@@ -99,7 +99,6 @@ impl WorkerSwitch {
             }
             WorkerAction::Apply { .. }
             | WorkerAction::Read { .. }
-            | WorkerAction::Snapshot(_)
             | WorkerAction::Checkpoint(..)
             | WorkerAction::SaveChanges(..)
             | WorkerAction::Compared(_)

@@ -309,20 +309,8 @@ impl Clients {
             Request::Call(call) => self.metrics.call_received(call, calls),
             _ => {}
         }
-        self.inbox.post(Event::Request(id, authorizer.forward(self.for_cluster(request, client))));
+        self.inbox.post(Event::Request(id, authorizer.forward(request)));
         Ok(())
-    }
-
-    /// Removes what version 4 has added to a call, as long as replicas of release 2.2 may get it.
-    fn for_cluster(&self, request: Request, client: &ConnectedClient) -> Request {
-        if let Request::Call(call) = &request
-            && client.version >= Version::V4
-            && self.replica.version() < Version::V4
-            && let Some(plain) = call.before_version_4()
-        {
-            return Request::Call(plain);
-        }
-        request
     }
 
     /// Enforces [`CLIENT_QUERIES_MAX`].

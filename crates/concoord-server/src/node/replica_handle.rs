@@ -17,7 +17,6 @@ use concoord_protocol::host::HostReport;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::message::{ClientHello, PeerHello, Purpose, Status, Welcome};
 use concoord_protocol::quota::{DiskStatus, QuotaStatus};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::Member;
 use jiff::Timestamp;
 
@@ -82,10 +81,6 @@ impl ReplicaHandle {
 
     pub(crate) fn interfaces(&self) -> Interfaces {
         self.replica.borrow().interfaces()
-    }
-
-    pub(crate) fn version(&self) -> Version {
-        self.replica.borrow().version()
     }
 
     pub(crate) fn predates_history(&self) -> bool {

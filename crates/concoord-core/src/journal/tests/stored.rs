@@ -5,7 +5,6 @@ use concoord_protocol::message::ExportPage;
 use concoord_protocol::message::TablePart;
 use concoord_store::{NamedChanges, Tables};
 
-use super::super::request_list::JOURNAL_CALLS_MAX;
 use super::*;
 use crate::replica::SavedChanges;
 
@@ -174,7 +173,7 @@ fn call_that_crashes_workers_does_not_count_against_the_checkpoint_or_the_restor
         }
         assert_eq!(send(&mut journal), 1);
         answer(&mut journal, ended);
-        assert!(matches!(journal.report_quarantined(), Some(Event::CallCrashed(2))));
+        assert!(matches!(journal.report_quarantined(), Some(Event::VerdictNeeded(2, _))));
     }
 }
 
@@ -224,26 +223,8 @@ fn export_that_a_checkpoint_overtakes_is_still_delivered() {
             assert_eq!(sent(&mut journal), ["Open", "Stored(1)", &export]);
         }
         assert_eq!(send(&mut journal), 0);
-        let state = SavedState { bytes: "page".into(), has_sets: false };
-        assert!(journal.receive_state(SnapshotId::Export(1), Ok(state)).is_none());
+        journal.receive_state(SnapshotId::Export(1), Ok("page".into()));
         assert_eq!(journal.take_exported().unwrap().unwrap(), "page");
         assert_eq!(journal.requests, RequestList::default());
     }
-}
-
-#[test]
-fn long_journal_requests_no_dump() {
-    let mut journal = Journal::new(MINUTE, MINUTE);
-    let calls = (0..=JOURNAL_CALLS_MAX as u64).map(|number| fake_worker::call(number, "add"));
-    let calls = calls.collect();
-    let version = Version::V2;
-    journal.add(WorkerAction::Apply {
-        rewound_ms: 0,
-        index: 1,
-        time_ms: 0,
-        clock_ms: 0,
-        version,
-        calls,
-    });
-    assert_eq!(send(&mut journal), 1);
 }

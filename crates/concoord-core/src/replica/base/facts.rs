@@ -12,6 +12,9 @@ use crate::raft::Consensus;
 use crate::replica::events::Config;
 use crate::replica::readiness::MissingVoters;
 
+/// The oldest cluster version at which this release takes calls. Logs of older versions are only replayed.
+pub(crate) const OLDEST_LIVE_VERSION: Version = Version::V4;
+
 /// Read access to the parts of the base.
 #[derive(Clone, Copy)]
 pub(crate) struct Facts<'a> {
@@ -56,15 +59,10 @@ impl<'a> Facts<'a> {
         members.filter(move |member| !member.witness && member.id != me).map(|member| member.id)
     }
 
-    /// Whether followers are repaired. In earlier cluster versions, they discard their state and join again.
-    pub(crate) fn has_repairs(&self) -> bool {
-        self.view().version >= Version::V4
-    }
-
-    /// Whether the members send each other health reports. Otherwise each trusts its own clock, and has fixed limits
-    /// for its worker and its disk.
-    pub(crate) fn has_health_reports(&self) -> bool {
-        self.view().version >= Version::V4
+    /// Whether the cluster version is too old for calls: see `docs/decisions/0061-versions.md`. A replica that
+    /// supports no newer version has nothing to wait for. Only the simulation has those, to write old logs.
+    pub(crate) fn awaits_version_raise(&self) -> bool {
+        self.view().version < OLDEST_LIVE_VERSION.min(self.config.member.versions.max)
     }
 
     /// Returns the view if this replica has joined. It may have been removed since.

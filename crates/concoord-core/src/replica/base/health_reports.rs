@@ -1,4 +1,4 @@
-//! What the other members have said about their hosts, from cluster version 4 on.
+//! What the other members have said about their hosts.
 //!
 //! With each heartbeat interval, every member sends every other one a [`HealthReport`], which
 //! [overtakes](crate::peer::PeerMessage::is_urgent) entries and calls. It also sends a *tracer*, which does

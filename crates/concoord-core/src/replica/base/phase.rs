@@ -53,14 +53,6 @@ pub(crate) enum Exit {
 /// Why a replica leaves in order to join again, with the state of the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RejoinReason {
-    /// A call has run here that the log makes all replicas skip.
-    RanSkippedCall,
-    /// A call crashes the worker here that has run elsewhere.
-    CallRanElsewhere,
-    /// A checkpoint crashes the worker here that is complete elsewhere.
-    CheckpointRanElsewhere,
-    /// No worker can be started here.
-    NoWorker,
     /// The store does not contain what was written.
     StoreDamaged,
     /// The store has other records than those of a majority.
@@ -70,20 +62,10 @@ pub(crate) enum RejoinReason {
 impl fmt::Display for RejoinReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::RanSkippedCall => {
-                "a call ran here that all others skip; joining again to install their state"
-            }
-            Self::CallRanElsewhere => {
-                "a call crashed here that ran elsewhere; joining again to install their state"
-            }
-            Self::CheckpointRanElsewhere => {
-                "a checkpoint crashed here that ran elsewhere; joining again to install their state"
-            }
             Self::StoreDamaged => "this replica copies the state from the others",
             Self::StoreDiffers => {
                 "the store has other records than the majority; this replica copies the state from them"
             }
-            Self::NoWorker => "no worker can be started for the object; joining again when one can",
         })
     }
 }

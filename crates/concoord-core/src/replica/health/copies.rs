@@ -1,4 +1,4 @@
-//! Keeps the copies of the hosted objects equal, from cluster version 4 on.
+//! Keeps the copies of the hosted objects equal.
 //!
 //! # Problem
 //!
@@ -235,8 +235,8 @@ impl Copies {
     }
 
     /// A snapshot or a repair has replaced the state.
-    pub(crate) fn state_replaced(&mut self, index: u64, facts: Facts<'_>) {
-        self.divergence.begin_after(index, facts);
+    pub(crate) fn state_replaced(&mut self, index: u64) {
+        self.divergence.begin_after(index);
         self.follower.state_replaced();
     }
 
@@ -264,9 +264,7 @@ impl Copies {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) {
-        if facts.has_repairs() {
-            self.divergence.set_diverged(found.index, &found.class);
-        }
+        self.divergence.set_diverged(found.index, &found.class);
         self.report(found, facts, actions);
     }
 
@@ -430,9 +428,8 @@ impl Copies {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Option<CopyAction> {
-        let leads_diverged = facts.has_repairs()
-            && self.divergence.has_diverged()
-            && facts.is_established_serving_leader();
+        let leads_diverged =
+            self.divergence.has_diverged() && facts.is_established_serving_leader();
         if !leads_diverged {
             self.handover.end_diverged_leadership();
             return None;

@@ -2,11 +2,11 @@
 //!
 //! The protocol and its state are in [`super::divergence_check`].
 
-use concoord_protocol::view::{ReplicaId, Role, View, ViewId};
+use concoord_protocol::view::{ReplicaId, View, ViewId};
 use tracing::Level;
 
 use super::divergence_check::{
-    DivergenceCheck, Finding, FirstDifference, Outgoing, Replicas, WorkerProgress,
+    DivergenceCheck, Finding, FirstDifference, Outgoing, WorkerProgress,
 };
 use crate::format::entry::{Command, StepId, unpack};
 use crate::machine::AnswerHash;
@@ -49,11 +49,9 @@ impl Divergence {
     }
 
     /// This replica continues from a snapshot at that index.
-    pub(super) fn begin_after(&mut self, index: u64, facts: Facts<'_>) {
+    pub(super) fn begin_after(&mut self, index: u64) {
         self.check.begin_after(index);
-        if facts.has_repairs() {
-            self.forget();
-        }
+        self.forget();
     }
 
     /// Something else than an answer shows that this replica has diverged, in objects of that class.
@@ -113,14 +111,14 @@ impl Divergence {
         } else {
             self.check.answer(progress).into_iter().collect()
         };
-        self.send(sent, facts, actions);
+        send(sent, facts, actions);
         if let Some(Finding { reference, first }) = self.check.report(now) {
             self.report(reference, first, facts, actions);
         }
     }
 
-    /// Whether this replica compares the digests of all others. A diverged leader does not: with two
-    /// voters, its own digest would be the reference.
+    /// Whether this replica compares the digests of all others. A diverged leader does not, since its
+    /// own digest would be the reference.
     fn judges(&self, facts: Facts<'_>) -> bool {
         facts.is_established_serving_leader() && !self.has_diverged()
     }
@@ -154,7 +152,7 @@ impl Divergence {
         let is_from_leader = facts.consensus.leader() == Some(from);
         let loaded_index = self.check.loaded_index();
         match message {
-            DivergenceMessage::Ask { index, .. } if facts.has_repairs() && index < loaded_index => {
+            DivergenceMessage::Ask { index, .. } if index < loaded_index => {
                 actions.send(from, lineage.wrap(DivergenceMessage::Replaced(loaded_index)));
             }
             DivergenceMessage::Differs(index) if index <= loaded_index => {
@@ -170,35 +168,18 @@ impl Divergence {
             DivergenceMessage::Digest { index, digest } if self.judges(facts) => {
                 let replicas = replicas(facts);
                 let sent = self.check.compare(facts.id(), from, index, digest, &replicas);
-                self.send(sent, facts, actions);
-            }
-            DivergenceMessage::Diverged(reference) if is_from_leader => {
-                self.diverge(reference, facts, actions);
+                send(sent, facts, actions);
             }
             DivergenceMessage::List => {
                 let list = self.check.list(progress);
-                self.send(vec![Outgoing { to: from, message: list }], facts, actions);
+                send(vec![Outgoing { to: from, message: list }], facts, actions);
             }
             DivergenceMessage::Answers(listed) => self.check.search(from, &listed, progress),
-            // The sender or this replica no longer leads.
+            // The sender or this replica no longer leads. Only versions up to 3 have `Diverged`.
             DivergenceMessage::Ask { .. }
             | DivergenceMessage::Digest { .. }
             | DivergenceMessage::Differs(_)
             | DivergenceMessage::Diverged(_) => {}
-        }
-    }
-
-    /// Sends these messages. One of them may say that this replica itself has diverged.
-    fn send(&mut self, messages: Vec<Outgoing>, facts: Facts<'_>, actions: &mut Actions) {
-        let lineage = Lineage::of(facts.view());
-        for Outgoing { to, message } in messages {
-            if let DivergenceMessage::Diverged(reference) = message
-                && to == facts.id()
-            {
-                self.diverge(reference, facts, actions);
-            } else {
-                actions.send(to, lineage.wrap(message));
-            }
         }
     }
 
@@ -237,16 +218,18 @@ impl Divergence {
             // It was removed in the meantime.
             None => String::new(),
         };
-        let remedy = if facts.has_repairs() {
-            "taken the leader's state"
-        } else {
-            "installed a snapshot from them"
-        };
         let text = format!(
-            "{}{compared_with}: this replica refuses calls until it has {remedy}",
+            "{}{compared_with}: this replica refuses calls until it has taken the leader's state",
             Problem::Diverged(self.first_difference.clone()),
         );
         actions.note(Level::ERROR, text);
+    }
+}
+
+fn send(messages: Vec<Outgoing>, facts: Facts<'_>, actions: &mut Actions) {
+    let lineage = Lineage::of(facts.view());
+    for Outgoing { to, message } in messages {
+        actions.send(to, lineage.wrap(message));
     }
 }
 
@@ -275,12 +258,7 @@ fn describe_step(step: StepId, NamedStep { object, method, .. }: &NamedStep) -> 
 }
 
 /// The members that host objects.
-fn replicas(facts: Facts<'_>) -> Replicas {
-    let view = facts.view();
-    let learners = view.members.iter().filter(|(it, role)| *role == Role::Learner && !it.witness);
-    Replicas {
-        voters: view.voters_with_objects().map(|member| member.id).collect(),
-        learners: learners.map(|(member, _)| member.id).collect(),
-        leader_wins: facts.has_repairs(),
-    }
+fn replicas(facts: Facts<'_>) -> Vec<ReplicaId> {
+    let members = facts.view().members.iter().map(|(member, _)| member);
+    members.filter(|member| !member.witness).map(|member| member.id).collect()
 }

@@ -34,18 +34,6 @@
 //!    one by one with those of the leader, and logs the first difference.
 //! 3. `copies` repairs it. It then tells the leader that its earlier digests no longer count.
 //!
-//! # Up to cluster version 3
-//!
-//! Replicas of release 2.2 can't repair, so these rules apply instead:
-//!
-//! - The *reference digest* is the one that a majority of the voters report. If all of them have reported
-//!   and no digest has a majority, it is the leader's. `Diverged` names a replica that has it.
-//! - A diverged replica transfers the leadership if it has it. The leader removes it through the log as
-//!   soon as the others are a majority without its vote. It joins again and installs a snapshot.
-//! - If all other replicas with objects are gone, the diverged one serves calls again.
-//! - A replica that diverges again within an hour waits before it is added again
-//!   ([`rejoin_delay`](crate::replica::membership)).
-//!
 //! # Invariants
 //!
 //! - A diverged replica judges no other one, even if it leads.
@@ -99,21 +87,6 @@ pub(crate) struct WorkerProgress {
 pub(crate) struct Outgoing {
     pub(crate) to: ReplicaId,
     pub(crate) message: DivergenceMessage,
-}
-
-/// The members that host objects.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Replicas {
-    pub(crate) voters: Vec<ReplicaId>,
-    pub(crate) learners: Vec<ReplicaId>,
-    /// Whether the leader's digest is the reference, whatever the others report.
-    pub(crate) leader_wins: bool,
-}
-
-impl Replicas {
-    fn all(&self) -> impl Iterator<Item = ReplicaId> {
-        self.voters.iter().chain(&self.learners).copied()
-    }
 }
 
 /// The first answer of this replica that differs from the reference.
@@ -207,7 +180,7 @@ impl DivergenceCheck {
         me: ReplicaId,
         now: Duration,
         progress: WorkerProgress,
-        replicas: impl FnOnce() -> Replicas,
+        replicas: impl FnOnce() -> Vec<ReplicaId>,
     ) -> Vec<Outgoing> {
         if now < self.last_asked + ASK_EVERY {
             return Vec::new();
@@ -230,7 +203,7 @@ impl DivergenceCheck {
         let index = round.index;
         let question = DivergenceMessage::Ask { index, verified_index: self.verified_index };
         let replicas = replicas();
-        let silent = replicas.all().filter(|id| !round.digests.contains_key(id));
+        let silent = replicas.iter().copied().filter(|id| !round.digests.contains_key(id));
         let mut sent: Vec<_> =
             silent.map(|to| Outgoing { to, message: question.clone() }).collect();
         sent.extend(self.judge(me, index, &replicas));
@@ -244,39 +217,29 @@ impl DivergenceCheck {
         from: ReplicaId,
         index: u64,
         digest: u64,
-        replicas: &Replicas,
+        replicas: &[ReplicaId],
     ) -> Vec<Outgoing> {
         let Some(round) = self.rounds.iter_mut().find(|round| round.index == index) else {
             return Vec::new();
         };
         // Witnesses have no answers, and removed replicas have no say.
-        if replicas.all().any(|id| id == from) {
+        if replicas.contains(&from) {
             round.digests.insert(from, digest);
         }
         self.judge(me, index, replicas)
     }
 
     /// Returns messages for the replicas that have diverged at that index.
-    fn judge(&mut self, me: ReplicaId, index: u64, replicas: &Replicas) -> Vec<Outgoing> {
+    fn judge(&mut self, me: ReplicaId, index: u64, replicas: &[ReplicaId]) -> Vec<Outgoing> {
         debug_assert!(!self.has_diverged(), "a diverged replica judges no other one");
         let Some(round) = self.rounds.iter().find(|round| round.index == index) else {
             return Vec::new();
         };
-        let Some(digest) = round.reference_digest(me, replicas) else {
-            return Vec::new();
-        };
-        // Diverged replicas compare their answers with the leader if it has the reference digest.
-        let mut candidates = std::iter::once(me).chain(replicas.voters.iter().copied());
-        let reference = candidates.find(|id| round.digests.get(id) == Some(&digest));
-        let reference = reference.expect("the leader or a voter has reported the reference digest");
-        let judgement = if replicas.leader_wins {
-            DivergenceMessage::Differs(index)
-        } else {
-            DivergenceMessage::Diverged(reference)
-        };
+        let Some(&digest) = round.digests.get(&me) else { return Vec::new() };
+        let judgement = DivergenceMessage::Differs(index);
         let mut to_diverged = Vec::new();
         let mut have_all_reported = true;
-        for id in replicas.all() {
+        for id in replicas.iter().copied() {
             match round.digests.get(&id) {
                 Some(reported) if *reported == digest => {}
                 Some(_) => to_diverged.push(Outgoing { to: id, message: judgement.clone() }),
@@ -383,28 +346,6 @@ impl DivergenceCheck {
 pub(crate) struct Finding {
     pub(crate) reference: ReplicaId,
     pub(crate) first: FirstDifference,
-}
-
-impl Round {
-    /// Returns the digest that all replicas should have, once that is decided.
-    fn reference_digest(&self, leader: ReplicaId, replicas: &Replicas) -> Option<u64> {
-        if replicas.leader_wins {
-            return self.digests.get(&leader).copied();
-        }
-        let voters = &replicas.voters;
-        let reported = voters.iter().filter_map(|id| self.digests.get(id));
-        for digest in reported.clone() {
-            let votes = reported.clone().filter(|other| *other == digest).count();
-            if 2 * votes > voters.len() {
-                return Some(*digest);
-            }
-        }
-        // A voter that has not reported may still complete a majority.
-        if reported.count() < voters.len() {
-            return None;
-        }
-        self.digests.get(&leader).copied()
-    }
 }
 
 /// The latest answers of this replica, in the order in which the worker gave them.

@@ -327,7 +327,7 @@ fn has_faster_disk(taken: Duration, facts: Facts<'_>) -> bool {
 pub(super) fn are_all_disks_slow(taken: Duration, facts: Facts<'_>) -> bool {
     let is_slow =
         |report: &HealthReport| report.write_time.is_some_and(|time| !is_much_faster(time, taken));
-    facts.has_health_reports() && voters(facts).all(is_slow)
+    voters(facts).all(is_slow)
 }
 
 fn is_much_faster(time: Duration, than: Duration) -> bool {

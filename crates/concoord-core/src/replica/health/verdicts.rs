@@ -26,7 +26,8 @@
 //! The first verdict on an attempt counts (`machine::containment`). The journal keeps the quarantine, and
 //! holds back the results of a slow step.
 //!
-//! `version2` has the older protocol of cluster versions 1 and 2.
+//! A step of cluster version 1 or 2 has no units, and the log of such a version may end in a step that hangs.
+//! That step gets its verdict after the version is raised. Its culprit is always the whole step.
 //!
 //! # Invariants
 //!
@@ -51,15 +52,12 @@
 //! - `worker_crash.txt`: a call crashes all workers
 //! - `worker_crash_elsewhere.txt`: a call crashes only one worker
 
-mod version2;
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use concoord_protocol::unit::{Attempt, Culprit};
 use concoord_protocol::view::{ReplicaId, View};
 
-use self::version2::Crashes;
 use super::RecoveryAction;
 use super::divergence::name_call;
 use crate::format::entry::Command;
@@ -78,8 +76,6 @@ pub(crate) struct Verdicts {
     failures: BTreeMap<ReplicaId, FailedAttempt>,
     /// What the journal was last told.
     limits: Limits,
-    /// The reports in cluster versions 1 and 2.
-    crashes: Crashes,
 }
 
 /// The step at which the worker of this replica waits.
@@ -98,7 +94,7 @@ struct FailedAttempt {
 impl Verdicts {
     /// Whether the worker of this replica waits for a verdict.
     pub(crate) const fn is_waiting(&self) -> bool {
-        self.awaited.is_some() || self.crashes.is_stuck()
+        self.awaited.is_some()
     }
 
     /// The journal has answered [`WorkerAction::Abstain`].
@@ -113,14 +109,8 @@ impl Verdicts {
         actions.send(leader, PeerMessage::Step(report));
     }
 
-    /// Whether that member has reported a step at which its worker fails.
-    pub(super) fn has_failure_report(&self, id: ReplicaId) -> bool {
-        self.failures.contains_key(&id) || self.crashes.has_reported(id)
-    }
-
     pub(crate) fn set_members(&mut self, view: &View) {
         self.failures.retain(|id, _| view.member(*id).is_some());
-        self.crashes.set_members(view);
     }
 
     /// The worker waits for a verdict on the step with that number.
@@ -147,10 +137,7 @@ impl Verdicts {
         actions: &mut Actions,
     ) -> Option<RecoveryAction> {
         self.forget_decided(facts);
-        if let Some(recovery) = self.report_attempt(facts, actions) {
-            return Some(recovery);
-        }
-        self.report_crash(facts, actions)
+        self.report_attempt(facts, actions)
     }
 
     /// Forgets the attempts that need no verdict any more.
@@ -261,7 +248,7 @@ impl Verdicts {
         let culprit = culprits.max_by_key(|culprit| culprit.place)?;
         let skip = Command::SkipUnit(attempt, culprit.clone());
         let is_any_silent = with_objects(view).any(|id| !has_failed(id) && facts.is_silent(id));
-        if !is_any_silent || !facts.has_repairs() {
+        if !is_any_silent {
             return Some(RecoveryAction::Propose(skip.into()));
         }
         let mut culprits = with_objects(view).filter_map(|id| self.culprit_at(id, attempt));

@@ -19,7 +19,6 @@ use concoord_protocol::address::Address;
 use concoord_protocol::call::ConnectionId;
 use concoord_protocol::limits::{ADMIN_REQUESTS_MAX, MEMBERS_MAX};
 use concoord_protocol::message::{AdminRequest, AdminResponse, MemberSelector, Welcome};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, Role, View};
 
 use crate::replica::base::Facts;
@@ -75,11 +74,6 @@ impl OpenRequest {
             AdminRequest::Promote(who) => {
                 let Member { id, address, .. } = find_member(who, view)?;
                 (AdminRequest::Promote(MemberSelector::Id(*id)), address)
-            }
-            AdminRequest::Lead(_) if view.version < Version::V3 => {
-                return Err(AdminResponse::Refused(
-                    "all members must run ConCoord 2.2 or later".into(),
-                ));
             }
             AdminRequest::Lead(who) => {
                 let Member { id, address, .. } = find_member(who, view)?;

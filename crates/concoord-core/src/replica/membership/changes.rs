@@ -18,9 +18,6 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(200);
 /// A chosen leader may lack so many entries. Nothing is logged until it has them all.
 const CHOSEN_LAG_MAX: u64 = 1000;
 
-/// The longest time that a diverged replica waits before it is added again.
-const REJOIN_DELAY_MAX: Duration = Duration::from_secs(60);
-
 /// How long a leader keeps a request to join, or one of an operator, after it was last repeated.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -47,7 +44,6 @@ pub(crate) enum SilentMembers {
 /// A request to become a member, which the replica repeats.
 struct JoinRequest {
     member: Member,
-    first_request: Duration,
     last_request: Duration,
     /// Whether this leader has reached the replica at the address that it states.
     is_reached: bool,
@@ -81,15 +77,13 @@ pub(super) enum Objection {
 impl Changes {
     /// A replica asks to become a member.
     pub(super) fn join(&mut self, member: Member, now: Duration) {
-        // The delay of a diverged replica counts from its first request.
         if let Some(request) = self.joining.get_mut(&member.id) {
             request.last_request = now;
             // A durable replica may have been started again with other options.
             request.is_reached &= request.member.address == member.address;
             request.member = member;
         } else if self.joining.len() < MEMBERS_MAX {
-            let request =
-                JoinRequest { member, first_request: now, last_request: now, is_reached: false };
+            let request = JoinRequest { member, last_request: now, is_reached: false };
             self.joining.insert(request.member.id, request);
         }
     }
@@ -185,6 +179,11 @@ impl Changes {
         silent: SilentMembers,
         facts: Facts<'_>,
     ) -> Option<Change> {
+        // Only replicas of this release have elected this leader, and the entry needs a majority of them. A
+        // member that is away must return with this release.
+        if facts.awaits_version_raise() {
+            return Some(Change::RaiseVersion(facts.config.member.versions.max));
+        }
         self.removal(problems, silent, facts)
             .or_else(|| self.promotion(facts))
             .or_else(|| update(facts))
@@ -241,15 +240,14 @@ impl Changes {
     ) -> Option<RemovalReason> {
         let id = member.id;
         let is_learner = role == Role::Learner;
-        let is_diverged = problems.of(id, facts.now()) == Some(HealthProblem::Diverged);
         // Such a member takes no entries, so the others must also commit its removal.
         let lacks_space = problems.of(id, facts.now()) == Some(HealthProblem::NoSpace)
             && facts.view().has_quorum(|other| other != id && is_responsive(other, facts));
         // These members still vote, so they stay until the others can commit without them.
-        if (is_diverged || lacks_space || self.is_leaving(id))
+        if (lacks_space || self.is_leaving(id))
             && (is_learner || has_responsive_majority_without(id, facts))
         {
-            return Some(if is_diverged { RemovalReason::Diverged } else { RemovalReason::Left });
+            return Some(RemovalReason::Left);
         }
         // A dead or replaced member no longer votes, so its removal needs no responsiveness check:
         // the cluster loses no vote, and the quorum does not grow. The voters that commit the
@@ -342,13 +340,10 @@ impl Changes {
         if view.members.len() >= MEMBERS_MAX {
             return None;
         }
-        for JoinRequest { member, first_request, is_reached, .. } in self.joining.values() {
-            // A replica that has diverged repeatedly must wait.
-            let delay = rejoin_delay(view.divergences(&member.address));
+        for JoinRequest { member, is_reached, .. } in self.joining.values() {
             if *is_reached
                 && member.versions.check(view.version).is_ok()
                 && view.member(member.id).is_none()
-                && *first_request + delay <= facts.now()
             {
                 return Some(Change::Add(member.clone()));
             }
@@ -506,24 +501,4 @@ fn has_responsive_majority_without(id: ReplicaId, facts: Facts<'_>) -> bool {
         responsive += usize::from(is_responsive(voter.id, facts));
     }
     2 * responsive > others
-}
-
-/// How long a replica waits until it is added again, after so many consecutive removals because it
-/// had diverged. After the first removal it does not wait.
-pub(super) fn rejoin_delay(removals: u32) -> Duration {
-    match removals {
-        0 | 1 => Duration::ZERO,
-        removals => REJOIN_DELAY_MAX.min(Duration::from_secs(1) * 2_u32.saturating_pow(removals)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pause_grows_to_a_minute() {
-        let pauses: Vec<u64> = (0..9).map(|times| rejoin_delay(times).as_secs()).collect();
-        assert_eq!(pauses, [0, 0, 4, 8, 16, 32, 60, 60, 60]);
-    }
 }

@@ -195,7 +195,7 @@ fn refuse_other_classes(hello: &PeerHello, facts: Facts<'_>) -> Option<Welcome> 
     let class = facts.machine.default_class();
     let must_match = match (facts.joined_view(), hello.view_id) {
         // A new member gets the default class with the state.
-        (Some(view), None) => super::version1::needs_default_class(view) || view.is_provisional(),
+        (Some(view), None) => view.is_provisional(),
         (None, None) => !facts.config.founders.is_empty(),
         // Without `-b`, a replica follows only the greeting of a cluster of its class.
         (None, Some(_)) => facts.phase != Phase::Joining,

@@ -10,7 +10,6 @@ use concoord_protocol::limits::{
 use concoord_protocol::message::{Answer, ClientHello, Welcome};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::transaction;
-use concoord_protocol::version::Version;
 
 use super::Requests;
 use crate::machine::Machine;
@@ -81,19 +80,12 @@ pub(super) fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
     }
     let operation = Operation::of(&call.method);
     if operation == Some(Operation::Transaction) {
-        // Without this operation, its name is that of a private method, and is refused below.
-        if machine.has_operation(Operation::Transaction) {
-            return match transaction::calls(call) {
-                Ok(calls) => calls.iter().find_map(|inner| refusal(inner, machine)),
-                Err(malformed) => Some(malformed),
-            };
-        }
-    } else if let Some(operation) = operation {
-        if operation.first_version() >= Version::V3 && !machine.has_operation(operation) {
-            let release = if operation.first_version() == Version::V3 { "2.2" } else { "2.3" };
-            let words = format!("this needs release {release} on all replicas");
-            return Some(Refusal::NoSuchObject(words));
-        }
+        return match transaction::calls(call) {
+            Ok(calls) => calls.iter().find_map(|inner| refusal(inner, machine)),
+            Err(malformed) => Some(malformed),
+        };
+    }
+    if let Some(operation) = operation {
         let would_be_logged = operation.must_bypass_log() && !call.received.is_empty();
         if would_be_logged {
             let words = "this read must bypass the log, so it can't acknowledge replies";
@@ -108,7 +100,7 @@ pub(super) fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
         Some(class) => class.interface.method(&call.method).is_some(),
         None => call.method.len() <= METHOD_BYTES_MAX,
     };
-    let is_facet = machine.version() >= Version::V4 && Facet::of(&call.method).is_some();
+    let is_facet = Facet::of(&call.method).is_some();
     if (is_callable(&call.method) || is_facet) && may_exist {
         return None;
     }

@@ -88,15 +88,11 @@ impl Costs {
 
     /// Returns the time of a read in the worker, which may also be a search.
     pub(super) fn time_of_read(&self, call: &Call, machine: &Machine) -> Duration {
-        match self.estimate(call, machine) {
-            Some(time) => time,
-            // A search of an index has no method, and so no estimate.
-            None if machine.state().has_containment() => UNKNOWN,
-            None => Duration::ZERO,
-        }
+        // A search of an index has no method, and so no estimate.
+        self.estimate(call, machine).unwrap_or(UNKNOWN)
     }
 
-    /// Returns the time of a call; `None` if it runs no hosted method, or the cluster version refuses none.
+    /// Returns the time of a call; `None` if it runs no hosted method.
     pub(super) fn time_of(&self, call: &Call, machine: &Machine) -> Option<Duration> {
         let time = self.estimate(call, machine)?;
         if machine.state().would_run(call) { Some(time) } else { None }
@@ -104,7 +100,7 @@ impl Costs {
 
     fn estimate(&self, call: &Call, machine: &Machine) -> Option<Duration> {
         let state = machine.state();
-        if !machine.has_worker() || !state.has_containment() {
+        if !machine.has_worker() {
             return None;
         }
         match Operation::of(&call.method) {

@@ -26,6 +26,8 @@ pub(crate) enum Capacity {
     /// Only verdicts and comparisons: workers wait for them. Calls stay in the queue. There they
     /// count towards the limits of their clients; in a worker that lags they would fill the memory.
     Verdicts,
+    /// None, until the cluster version is raised.
+    Nothing,
 }
 
 /// What an attempt to empty the queue has done for its calls.
@@ -107,7 +109,7 @@ impl Requests {
         // Propose nothing while a change of the members is pending. Otherwise an entry after the
         // removal of a third voter could be committed with the vote of that one. If the leader then
         // dies, the other remaining voter continues alone, without that entry.
-        if parts.consensus.is_changing() {
+        if parts.consensus.is_changing() || capacity == Capacity::Nothing {
             return QueueProgress::CallsWait;
         }
         let state = parts.machine.state();
@@ -135,6 +137,7 @@ impl Requests {
         }
         let most = match capacity {
             Capacity::Any => self.queue.len(),
+            Capacity::Nothing => 0,
             // `enqueue_first` puts them at the front.
             Capacity::Verdicts => {
                 let commands = self.queue.iter();

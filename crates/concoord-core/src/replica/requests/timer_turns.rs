@@ -58,10 +58,6 @@ impl TimerTurns {
     ) -> Option<Command> {
         let machine = parts.machine;
         let applied_ms = machine.state().clock_ms;
-        if !machine.state().has_containment() {
-            let must_wake = parts.clock.must_wake(machine.due(), applied_ms, entry_ms);
-            return if must_wake { Some(Command::Wake) } else { None };
-        }
 
         // The open turn ends when the worker has run it, or with its term.
         let finished = machine.steps().finished(parts.consensus.applied_index());

@@ -59,7 +59,7 @@ use crate::replica::events::{Action, StoreAction, WorkerAction};
 use crate::replica::space::StoreState;
 
 /// A checkpoint that is not applied within this time is proposed again.
-pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Approximate memory of an entry in the log, besides its commands.
 const ENTRY_BYTES: usize = 256;

@@ -7,7 +7,7 @@
 //! 1. The worker stops at the checkpoint. The replica asks the other voters with objects how it has
 //!    ended there, again and again.
 //! 2. A voter whose worker has loaded its objects again there says so, even if it could not save all
-//!    of them. The replica is then repaired. Up to cluster version 3, it joins again.
+//!    of them. The replica is then repaired.
 //! 3. The replica skips the checkpoint once it has crashed the workers of all voters that respond, or
 //!    after `worker_timeout` if none has completed it. Without a leader it waits.
 //!

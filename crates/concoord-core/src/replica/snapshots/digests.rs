@@ -4,7 +4,7 @@
 //! and versions. One that finds a majority of the voters agreeing on another digest discards its
 //! state, and copies theirs.
 //!
-//! From version 4 on, hosted objects must cost no member its place. The digest covers only the table
+//! Hosted objects must cost no member its place. So the digest covers only the table
 //! of the state machine. Since that table has the events of hosted objects, digests are compared only
 //! where the hosted objects have given the same answers.
 
@@ -29,36 +29,16 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 type Position = (u64, u64);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StoreDigest {
-    /// That of all tables, up to version 3.
-    Whole(u64),
-    /// That of the state machine, beside that of the hosted answers.
-    Machine { digest: u64, answers: u64 },
+pub(crate) struct StoreDigest {
+    /// The digest of the table of the state machine.
+    pub(crate) digest: u64,
+    /// The digest of the hosted answers.
+    pub(crate) answers: u64,
 }
 
 impl StoreDigest {
-    pub(super) fn of_machine(summaries: &Summaries, answers: u64) -> Self {
-        Self::Machine { digest: summaries.0.get(TABLE).map_or(0, |table| table.digest), answers }
-    }
-
-    /// Whether one of the stores is wrong if these digests are not equal.
-    const fn is_comparable(self, other: Self, has_repairs: bool) -> bool {
-        match (self, other) {
-            (Self::Whole(_), Self::Whole(_)) => !has_repairs,
-            (Self::Machine { answers, .. }, Self::Machine { answers: others, .. }) => {
-                answers == others
-            }
-            (Self::Whole(_), Self::Machine { .. }) | (Self::Machine { .. }, Self::Whole(_)) => {
-                false
-            }
-        }
-    }
-
-    const fn to_message(self, at: Position) -> PeerMessage {
-        match self {
-            Self::Whole(digest) => PeerMessage::StoreDigest(at, digest),
-            Self::Machine { digest, answers } => PeerMessage::MachineDigest(at, digest, answers),
-        }
+    pub(super) fn of(summaries: &Summaries, answers: u64) -> Self {
+        Self { digest: summaries.0.get(TABLE).map_or(0, |table| table.digest), answers }
     }
 }
 
@@ -87,8 +67,7 @@ impl Digests {
 
         let digest_of = |id| Some(self.known.get(&id)?.iter().find(|(other, _)| *other == at)?.1);
         let Some(own) = digest_of(facts.id()) else { return false };
-        let comparable =
-            |id| digest_of(id).filter(|digest| own.is_comparable(*digest, facts.has_repairs()));
+        let comparable = |id| digest_of(id).filter(|digest| digest.answers == own.answers);
         let voters: Vec<_> =
             facts.view().voters_with_objects().map(|it| comparable(it.id)).collect();
         let has_majority = |digest: &StoreDigest| {
@@ -119,6 +98,9 @@ impl Digests {
             return;
         }
         self.sent = Some((at, facts.now()));
-        actions.send_to_each(facts.other_members_with_objects(), &digest.to_message(at));
+        actions.send_to_each(
+            facts.other_members_with_objects(),
+            &PeerMessage::MachineDigest(at, digest.digest, digest.answers),
+        );
     }
 }

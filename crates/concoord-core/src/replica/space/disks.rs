@@ -191,7 +191,7 @@ impl Disks {
         }
     }
 
-    /// Returns the command that a leader must propose, if any. Call it at each tick from version 3 on.
+    /// Returns the command that a leader must propose, if any. Call it at each tick.
     pub(crate) fn tick(
         &mut self,
         store: StoreState<'_>,

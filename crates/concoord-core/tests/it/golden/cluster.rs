@@ -11,7 +11,6 @@ use concoord_core::peer::PeerMessage;
 use concoord_core::replica::{Action, Config, Event, Hosting, QuotaConfig, Replica};
 use concoord_protocol::address::Address;
 use concoord_protocol::message::Purpose;
-use concoord_protocol::version::Versions;
 use concoord_protocol::view::{Member, Process, ReplicaId, Role, View};
 
 use super::describe::Printed;
@@ -20,7 +19,6 @@ use super::golden_disk::Disk;
 use super::scripted_worker::Worker;
 use super::users::Users;
 use crate::transfer;
-use crate::world::RELEASE_2_0;
 
 const TICK: Duration = Duration::from_millis(10);
 pub(super) const LATENCY: Duration = Duration::from_millis(1);
@@ -35,8 +33,6 @@ pub(super) struct Options {
     durable: bool,
     /// Whether the counter runs in a worker.
     hosted: bool,
-    /// Whether the state of the worker contains sets.
-    pub(super) sets: bool,
     witness: bool,
     /// Whether the kernel reports the death of a process to the other replicas.
     same_host: bool,
@@ -44,8 +40,6 @@ pub(super) struct Options {
     short_log: bool,
     /// Whether a new cluster starts from the last backup.
     restore: bool,
-    /// Whether the replicas support only protocol version 1.
-    version_1: bool,
 }
 
 impl Options {
@@ -55,11 +49,9 @@ impl Options {
             match *word {
                 "durable" => options.durable = true,
                 "hosted" => options.hosted = true,
-                "sets" => (options.hosted, options.sets) = (true, true),
                 "witness" => options.witness = true,
                 "same-host" => options.same_host = true,
                 "short-log" => options.short_log = true,
-                "version-1" => options.version_1 = true,
                 "restore" => options.restore = true,
                 _ => return Err(format!("unknown option {word}")),
             }
@@ -222,8 +214,7 @@ impl Cluster {
         };
         let process = Some(process(options, at, node.processes));
         let (durable, witness) = (options.durable, node.is_witness);
-        let versions = if options.version_1 { RELEASE_2_0 } else { Versions::SUPPORTED };
-        let member = Member { process, durable, witness, versions, ..Member::new(id, address) };
+        let member = Member { process, durable, witness, ..Member::new(id, address) };
         let config = Config {
             member,
             bootstrap,

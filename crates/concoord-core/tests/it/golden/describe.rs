@@ -32,16 +32,7 @@ impl Printed {
             let is_new = is_new(&mut self.commit, commit.unwrap_or_default());
             return !is_new && !text.contains('[');
         }
-        let repeated = [
-            "CallCrashed",
-            "Migrated",
-            "Prepared",
-            "CallRan",
-            "Step",
-            "Ask",
-            "Digest",
-            "RequestPreVote term",
-        ];
+        let repeated = ["Migrated", "Prepared", "Step", "Ask", "Digest", "RequestPreVote term"];
         if repeated.iter().any(|report| text.starts_with(report)) {
             return !self.reports.insert(format!("{text}{fate}"));
         }

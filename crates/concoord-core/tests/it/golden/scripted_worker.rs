@@ -63,10 +63,8 @@ impl Cluster {
     }
 
     /// Runs the next request of the worker.
-    #[expect(clippy::too_many_lines, reason = "it has an arm for each request")]
     pub(super) fn work(&mut self, node: usize) {
-        let has_sets = self.options.sets;
-        let mut counter = self.node(node).counter.clone();
+        let counter = self.node(node).counter.clone();
         let worker = &mut self.node(node).worker;
         let finishes = worker.queue.front() == Some(&WorkerAction::Code(CodeAction::Finish));
         if worker.is_stalled
@@ -107,19 +105,6 @@ impl Cluster {
                 };
                 Event::Done(calls.iter().map(read).collect(), None)
             }
-            WorkerAction::Snapshot(number) if has_sets => {
-                self.print(format_args!("the worker of {node} finds sets in its state"));
-                Event::SetsFound(number)
-            }
-            WorkerAction::Snapshot(id) => Event::Snapshot(id, Ok(counter.snapshot().into())),
-            WorkerAction::Checkpoint(number, _) => {
-                self.print(format_args!("the worker of {node} writes its state and reloads it"));
-                Event::Snapshot(number, Ok(counter.snapshot().into()))
-            }
-            WorkerAction::Restore(state) => {
-                counter.restore(&state).unwrap();
-                Event::Restored(Ok(()))
-            }
             WorkerAction::Open(tables) => self.open_counter(node, tables),
             WorkerAction::SaveChanges(number, _) => self.save_changes(node, number),
             // This worker keeps no records in memory.
@@ -130,7 +115,9 @@ impl Cluster {
                 unreachable!("no script has an object that can't be saved")
             }
             WorkerAction::Abstain(..) => unreachable!("no script has a verdict without a worker"),
-            WorkerAction::Skip(_) => unreachable!("no script crashes a worker of an old version"),
+            WorkerAction::Skip(_) | WorkerAction::Checkpoint(..) | WorkerAction::Restore(_) => {
+                unreachable!("no script has a log of an old version")
+            }
             WorkerAction::Code(action) => self.change_code(node, action),
             WorkerAction::SkipUnit(number, _) => {
                 let skipped = Outcome::Refused(Refusal::ObjectCrashed);

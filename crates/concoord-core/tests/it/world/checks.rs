@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use concoord_core::replica::{Action, Replica};
+use concoord_core::format::durable::{Record, RecordKind};
+use concoord_core::replica::{Action, Replica, WorkerAction};
 use concoord_protocol::call::Outcome;
 use concoord_protocol::message::Answer;
+use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, RemovalReason, ReplicaId, Role, View};
 use concoord_store::Summaries;
 
@@ -96,6 +98,7 @@ impl World {
 
     /// Checks and counts an action that a replica requests.
     pub(super) fn check_action(&mut self, node: usize, action: &Action) {
+        self.check_old_version(node, action);
         match action {
             Action::Answer(_, Answer::Reply { outcome: Outcome::Returned(_), .. }) => {
                 self.check_persisted(node);
@@ -151,6 +154,26 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    /// Checks that a replica of a later release does not serve, read or propose below version 4.
+    fn check_old_version(&self, node: usize, action: &Action) {
+        let slot = &self.nodes[node];
+        let Some(replica) = &slot.replica else { return };
+        if replica.version() >= Version::V4 || slot.versions.max < Version::V4 {
+            return;
+        }
+        let is_proposal = |record: &Record| {
+            record.kind == RecordKind::Entry
+                && record.term == replica.term()
+                && !record.payload.is_empty()
+        };
+        let is_live = match action {
+            Action::Serving | Action::Worker(WorkerAction::Read { .. }) => true,
+            Action::Persist(persist) => replica.leads() && persist.records.iter().any(is_proposal),
+            _ => false,
+        };
+        assert!(!is_live, "node {node} is live at version {}", replica.version());
     }
 
     fn check_note_about_copies(&mut self, node: usize, text: &str) {

@@ -434,6 +434,20 @@ fn read(bytes: &[u8]) -> Snapshot {
 }
 
 impl World {
+    /// Writes the dump and the log of a node of version 1 to the disk of a running learner, and kills that learner.
+    /// Release 2.0 would have sent it a new dump, which this build can't write.
+    pub(crate) fn copy_dump_and_log(&mut self, from: usize, to: usize) {
+        let disk = &self.nodes[from].disk;
+        let snapshot = disk.snapshots.values().next_back().map(|bytes| read(bytes));
+        let records = disk.scan(disk.folder.unwrap()).unwrap().records;
+        self.pause(to, Time::MAX / 2);
+        self.persist(to, Persist { number: 0, snapshot, records });
+        self.wait_for(5_000_000, |world| {
+            world.nodes[to].disk.queue.is_empty() && !world.is_writing(to)
+        });
+        self.crash(to, End::Killed);
+    }
+
     pub(super) fn persist(&mut self, node: usize, persist: Persist) {
         self.trace(node, || {
             let record = |record: &Record| format!(" {:?} {}", record.kind, record.index);

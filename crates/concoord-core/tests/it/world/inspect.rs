@@ -114,9 +114,7 @@ impl World {
     /// Whether that replica runs, is not paused, and is not about to leave.
     fn is_dependable(&self, id: ReplicaId) -> bool {
         let found = self.nodes.iter().position(|node| node.id == id && node.replica.is_some());
-        found.is_some_and(|at| !self.is_paused(at))
-            && !self.leaving.contains(&id)
-            && !self.may_rejoin.contains(&id)
+        found.is_some_and(|at| !self.is_paused(at)) && !self.leaving.contains(&id)
     }
 
     /// Whether the cluster can lose this replica now without losing acknowledged calls.

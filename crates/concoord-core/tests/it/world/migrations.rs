@@ -8,7 +8,7 @@ use concoord_core::replica::{CodeAction, Event, WorkerAction};
 use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::message::HostedStep;
 use concoord_protocol::version::Version;
-use concoord_protocol::view::{ReplicaId, View};
+use concoord_protocol::view::ReplicaId;
 use concoord_store::{Follower, NamedChanges, StoreError, Table};
 
 use super::hosted_objects::{HostedObjects, StoredTable, TABLE};
@@ -230,11 +230,12 @@ impl World {
             let has_failed = checkpoints.failure.as_ref().is_some_and(|it| it.0 >= next.checkpoint);
             // After the commit, no further checkpoint reaches the old worker.
             if has_failed || next.is_committed && checkpoints.needs_another(next.checkpoint) {
+                if next.is_committed {
+                    self.record("committed upgrade lacked its checkpoint");
+                }
                 self.fail_migration(node, &mut next);
             }
-        } else if self.random.chance(self.failed_migrations_percent)
-            && (self.is_complete() || !self.may_cost_the_quorum(node, &next))
-        {
+        } else if self.random.chance(self.failed_migrations_percent) {
             self.fail_migration(node, &mut next);
         } else {
             if next.stage != Stage::Dump {
@@ -256,13 +257,6 @@ impl World {
         self.feed_worker(node);
     }
 
-    /// Up to version 3, a replica gives up its state if the migration of a committed upgrade fails. It takes
-    /// five voters to survive that and the loss of another one.
-    fn may_cost_the_quorum(&self, node: usize, next: &NextWorker) -> bool {
-        let is_fragile = |view: View| view.version <= Version::V3 && view.voters().count() < 5;
-        next.is_committed && self.view_of(node).is_some_and(is_fragile)
-    }
-
     /// Whether an upgrade is committed, and that replica has not stored the checkpoint before it. If that
     /// checkpoint fails, only the state of another replica can help.
     pub(super) fn lacks_checkpoint_of_upgrade(&self, id: ReplicaId) -> bool {
@@ -273,9 +267,6 @@ impl World {
     }
 
     fn fail_migration(&mut self, node: usize, next: &mut NextWorker) {
-        if self.may_cost_the_quorum(node, next) {
-            self.may_rejoin.insert(self.nodes[node].id);
-        }
         (next.draft, next.busy_until) = (None, self.now + self.migration_time());
         if next.stage == Stage::Pause {
             next.stage = Stage::Background;

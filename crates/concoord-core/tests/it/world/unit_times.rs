@@ -34,6 +34,8 @@ pub(crate) struct UnitTimes {
     pub(crate) limit: Option<Time>,
     /// The share of the appends that never end.
     pub(crate) hanging_percent: u64,
+    /// The item whose append never ends. If there is one, no other append takes time.
+    pub(crate) hanging_item: Option<i64>,
     /// How long a new process loads objects, in its first append.
     pub(crate) loading: Time,
     /// How each read ends its process, if reads do.
@@ -159,12 +161,17 @@ impl World {
 
     fn draw_time(&mut self, call: &HostedCall) -> Time {
         let Self { unit_times, random, .. } = self;
-        let UnitTimes { percent, usual, factor, hanging_percent, of_items, .. } = unit_times;
-        let Some(call) = call.step.call().filter(|_| *percent > 0) else { return 0 };
+        let UnitTimes { percent, usual, factor, hanging_percent, hanging_item, of_items, .. } =
+            unit_times;
+        let takes_time = *percent > 0 || hanging_item.is_some();
+        let Some(call) = call.step.call().filter(|_| takes_time) else { return 0 };
         let [Value::Int(item), ..] = Arguments::decode(&call.arguments).unwrap().positional[..]
         else {
             return 0;
         };
+        if let Some(hanging) = *hanging_item {
+            return if item == hanging { Time::MAX / 1000 } else { 0 };
+        }
         let usual = *of_items.entry(item).or_insert_with(|| {
             if *hanging_percent > 0 && random.chance(*hanging_percent) {
                 return Time::MAX / 1000;

@@ -6,7 +6,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use concoord_core::journal::SavedState;
 use concoord_core::object::{Context, Object, Reply, Step};
 use concoord_core::reconcile::PartialCheckpoint;
 use concoord_core::replica::SavedChanges;
@@ -65,7 +64,7 @@ pub(crate) enum Noise {
 /// What comes through the socket, or through a pipe.
 pub(super) enum WorkerAnswer {
     Frame(FromWorker),
-    Dump(SnapshotId, SavedState),
+    Dump(SnapshotId, Bytes),
     Changes(u64, SavedChanges),
 }
 
@@ -140,8 +139,7 @@ impl World {
             }
             ToWorker::Read { calls, .. } => Some(read_all(&mut process.objects, &list, &calls)),
             ToWorker::Snapshot(id) | ToWorker::Checkpoint(id, _) => {
-                let bytes = process.objects.dump(&list.0.lock().unwrap());
-                let dump = SavedState { bytes, has_sets: self.has_sets };
+                let dump = process.objects.dump(&list.0.lock().unwrap());
                 process.forked.push_back(WorkerAnswer::Dump(id, dump));
                 matches!(request, ToWorker::Checkpoint(..)).then(|| {
                     self.reload_sets(node);

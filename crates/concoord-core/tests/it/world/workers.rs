@@ -318,7 +318,10 @@ impl World {
             }
             let event = match answer {
                 WorkerAnswer::Frame(answer) => journal.receive(answer).unwrap(),
-                WorkerAnswer::Dump(id, dump) => journal.receive_state(id, Ok(dump)),
+                WorkerAnswer::Dump(id, dump) => {
+                    journal.receive_state(id, Ok(dump));
+                    None
+                }
                 WorkerAnswer::Changes(number, saved) => journal.receive_changes(number, saved),
             };
             let changed = journal.take_changed_answer();

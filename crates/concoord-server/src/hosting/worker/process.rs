@@ -252,7 +252,7 @@ impl Process {
             if let FromWorker::Snapshot(_, written) = next(&mut self.reader).await? {
                 let written =
                     written.map_err(|error| format!("the migrated state can't be saved: {error}"));
-                return Ok(reader.finish(written).await.map(|state| state.bytes));
+                return Ok(reader.finish(written).await);
             }
         }
     }

@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
-use concoord_core::journal::SavedState;
 use concoord_protocol::message::{SnapshotId, Written};
 use concoord_store::NamedChanges;
 use rustix::cmsg_space;
@@ -116,16 +115,12 @@ impl StatePipes {
 
 impl StateReader {
     /// Returns the state. `written` is what the worker reported when it had written the state.
-    pub(super) async fn finish(
-        self,
-        written: Result<Written, String>,
-    ) -> Result<SavedState, String> {
+    pub(super) async fn finish(self, written: Result<Written, String>) -> Result<Bytes, String> {
         let written = written?;
-        let has_sets = written.has_sets;
         let Content::Bytes(bytes) = self.content(written).await? else {
             unreachable!("the changes of a checkpoint are no state");
         };
-        Ok(SavedState { bytes, has_sets })
+        Ok(bytes)
     }
 
     /// As [`StateReader::finish`], for the changes of a checkpoint.

@@ -320,8 +320,7 @@ impl Host {
         let host = Rc::clone(self);
         states.add_task(Task::spawn(async move {
             let state = reader.finish(written).await.map_err(Into::into);
-            let event = host.journal.borrow_mut().receive_state(id, state);
-            host.deliver(event);
+            host.journal.borrow_mut().receive_state(id, state);
             host.deliver_export();
             host.free_outdated();
             host.changed.notify_one();

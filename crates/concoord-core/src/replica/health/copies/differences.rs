@@ -150,10 +150,9 @@ impl Differences {
             }
             new.count += earlier.count;
         }
-        if facts.has_repairs() {
-            let message = PeerMessage::Copies(CopyMessage::Found(Box::new(new.clone())));
-            actions.send_to_each(facts.other_members_with_objects(), &message);
-        }
+
+        let message = PeerMessage::Copies(CopyMessage::Found(Box::new(new.clone())));
+        actions.send_to_each(facts.other_members_with_objects(), &message);
         self.add(new.clone(), facts);
         Some(new)
     }

@@ -76,7 +76,7 @@ impl Handover {
         let others = facts.other_voters_with_objects().filter(|id| facts.is_reachable(*id));
         let voters = if facts.is_serving_leader() { others.collect() } else { BTreeSet::new() };
         let has_use = facts.config.member.durable || !voters.is_empty();
-        let is_possible = facts.has_repairs()
+        let is_possible = !facts.awaits_version_raise()
             && facts.phase == Phase::Joined
             && facts.has_serving_leader()
             && !facts.is_witness()

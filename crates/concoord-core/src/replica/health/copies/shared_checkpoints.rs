@@ -320,8 +320,7 @@ impl SharedCheckpoints {
     /// Whether a follower has steps that no comparison covers, or a partial checkpoint is due.
     fn has_news(&self, status: LocalStatus<'_>, facts: Facts<'_>) -> bool {
         // A checkpoint would only prolong the pause of an upgrade.
-        if !facts.has_repairs() || !facts.machine.has_worker() || facts.machine.state().is_paused()
-        {
+        if !facts.machine.has_worker() || facts.machine.state().is_paused() {
             return false;
         }
         if self.open.values().any(|shared| matches!(shared.stage, SharingStage::Saving)) {

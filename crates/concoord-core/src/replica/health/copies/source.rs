@@ -18,7 +18,7 @@ pub(super) fn is_source(reported: &ReportedProblems, facts: Facts<'_>) -> bool {
 
 /// Returns the other member whose copy this replica must have, if that can be used now.
 pub(super) fn source(status: LocalStatus<'_>, facts: Facts<'_>) -> Option<ReplicaId> {
-    if !facts.has_repairs() || facts.phase != Phase::Joined || facts.is_witness() {
+    if facts.phase != Phase::Joined || facts.is_witness() {
         return None;
     }
     let LocalStatus { reported, is_worker_stuck, .. } = status;

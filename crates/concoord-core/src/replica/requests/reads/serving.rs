@@ -174,7 +174,7 @@ impl Requests {
     /// Chooses the members that get reads. Call it at each tick.
     pub(crate) fn choose_read_members(&mut self, problems: &ReportedProblems, facts: Facts<'_>) {
         let mut able = Vec::new();
-        if facts.is_serving_leader() && facts.machine.state().has_containment() {
+        if facts.is_serving_leader() {
             for (member, _) in &facts.view().members {
                 if can_run_reads(member, problems, facts) {
                     able.push(member.id);

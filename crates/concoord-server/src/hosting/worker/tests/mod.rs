@@ -7,7 +7,7 @@ use bytes::Bytes;
 use concoord_core::replica::{CodeAction, Event, SavedChanges};
 use concoord_protocol::call::{Outcome, Refusal};
 use concoord_protocol::code::{Migration, UpgradeId};
-use concoord_protocol::message::{CacheLimit, HostedCall, SnapshotId, StepProgress};
+use concoord_protocol::message::{CacheLimit, HostedCall, StepProgress};
 use concoord_protocol::value::Value;
 use concoord_protocol::version::Version;
 use concoord_store::Checkpoint;
@@ -226,7 +226,7 @@ fn call_that_always_crashes_the_worker_is_reported_and_can_be_skipped() {
     hosted(|mut hosted| async move {
         hosted.apply(&["add", "die", "add"]);
         assert_eq!(hosted.done(1).await, [(1, Ok(1))]);
-        assert!(matches!(hosted.event().await, Event::CallCrashed(2)));
+        assert!(matches!(hosted.event().await, Event::VerdictNeeded(2, _)));
         hosted.apply(&["add"]);
         hosted.worker.request(WorkerAction::Skip(2));
         let expected = [(2, Err(Refusal::ObjectCrashed)), (3, Ok(2)), (4, Ok(3))];
@@ -238,7 +238,7 @@ fn call_that_always_crashes_the_worker_is_reported_and_can_be_skipped() {
 fn call_that_always_hangs_is_reported() {
     hosted_with_limit(|mut hosted| async move {
         hosted.apply(&["hang"]);
-        assert!(matches!(hosted.event().await, Event::CallCrashed(1)));
+        assert!(matches!(hosted.event().await, Event::VerdictNeeded(1, _)));
     });
 }
 
@@ -251,7 +251,7 @@ fn hanging_call_after_a_restored_state_gets_no_more_time() {
         for hanging in 1..=3 {
             hosted.apply(&["hang"]);
             assert!(
-                matches!(hosted.event().await, Event::CallCrashed(number) if number == hanging)
+                matches!(hosted.event().await, Event::VerdictNeeded(number, _) if number == hanging)
             );
             hosted.worker.request(WorkerAction::Skip(hanging));
             assert_eq!(hosted.done(1).await, [(hanging, Err(Refusal::ObjectCrashed))]);
@@ -282,21 +282,6 @@ fn skipped_call_that_has_already_run_is_undone() {
 }
 
 #[test]
-fn new_worker_starts_from_the_snapshot() {
-    hosted(|mut hosted| async move {
-        hosted.apply(&["add", "add"]);
-        hosted.worker.request(WorkerAction::Snapshot(SnapshotId::Core(9)));
-        assert_eq!(hosted.done(2).await, [(1, Ok(1)), (2, Ok(2))]);
-        let Event::Snapshot(SnapshotId::Core(9), Ok(state)) = hosted.event().await else {
-            panic!("a snapshot")
-        };
-        assert_eq!(state[0], 2);
-        hosted.apply(&["add", "die_once"]);
-        assert_eq!(hosted.done(2).await, [(3, Ok(3)), (4, Ok(103))]);
-    });
-}
-
-#[test]
 fn saving_a_state_without_progress_fails_and_calls_continue() {
     let scratch = tempfile::tempdir().expect("it can be created");
     std::fs::write(scratch.path().join(HANGS_OF_SNAPSHOT), "").expect("it can be written");
@@ -310,15 +295,10 @@ fn saving_a_state_without_progress_fails_and_calls_continue() {
         let mut hosted = Hosted::load_as(spec).await;
         hosted.apply(&["add"]);
         assert_eq!(hosted.done(1).await, [(1, Ok(1))]);
-        hosted.worker.request(WorkerAction::Snapshot(SnapshotId::Core(9)));
-        hosted.apply(&["add"]);
-        assert_eq!(hosted.done(1).await, [(2, Ok(2))]);
-        let Event::Snapshot(SnapshotId::Core(9), Err(reason)) = hosted.event().await else {
-            panic!("no failure")
-        };
+        let reason = hosted.worker.export(None).await.expect_err("the worker hangs");
         assert!(reason.to_string().contains("crashes when it saves its state"), "{reason}");
         hosted.apply(&["add"]);
-        assert_eq!(hosted.done(1).await, [(3, Ok(3))]);
+        assert_eq!(hosted.done(1).await, [(2, Ok(2))]);
     });
 }
 

@@ -33,18 +33,16 @@ impl TestReplica {
     }
 }
 
-fn voters(numbers: &[u64]) -> Replicas {
-    let voters = numbers.iter().copied().map(replica).collect();
-    Replicas { voters, ..Replicas::default() }
+fn voters(numbers: &[u64]) -> Vec<ReplicaId> {
+    numbers.iter().copied().map(replica).collect()
 }
 
-/// Runs a round with the first replica as the leader. Returns each diverged replica with its
-/// reference.
-fn diverged(copies: &mut [TestReplica], replicas: &Replicas) -> Vec<(u64, u64)> {
+/// Runs a round with the first replica as the leader. Returns the diverged replicas.
+fn diverged(copies: &mut [TestReplica], replicas: &[ReplicaId]) -> Vec<u64> {
     let (leader, others) = copies.split_first_mut().unwrap();
     let me = replica(0);
     let ran = leader.progress();
-    let asked = leader.check.ask(me, NOW, ran, || replicas.clone());
+    let asked = leader.check.ask(me, NOW, ran, || replicas.to_vec());
     let mut sent = asked.clone();
     for (number, other) in (1..).zip(others) {
         for Outgoing { to, message: said } in &asked {
@@ -61,11 +59,8 @@ fn diverged(copies: &mut [TestReplica], replicas: &Replicas) -> Vec<(u64, u64)> 
             sent = leader.check.compare(me, from, index, digest, replicas);
         }
     }
-    let with_reference = |Outgoing { to, message }: &Outgoing| {
-        let DivergenceMessage::Diverged(reference) = message else { return None };
-        Some((to.0, reference.0))
-    };
-    sent.iter().filter_map(with_reference).collect()
+    let differing = sent.iter().filter(|it| matches!(it.message, DivergenceMessage::Differs(_)));
+    differing.map(|it| it.to.0).collect()
 }
 
 fn test_replicas(answers: &[&[u64]]) -> Vec<TestReplica> {
@@ -78,44 +73,25 @@ fn test_replicas(answers: &[&[u64]]) -> Vec<TestReplica> {
 }
 
 #[test]
-fn replica_in_the_minority_has_diverged_even_if_it_leads() {
+fn replica_that_differs_from_the_leader_has_diverged_even_in_a_majority() {
     let all = voters(&[0, 1, 2]);
-    assert_eq!(diverged(&mut test_replicas(&[&[5], &[5], &[5]]), &all), []);
-    assert_eq!(diverged(&mut test_replicas(&[&[5], &[5], &[6]]), &all), [(2, 0)]);
-    assert_eq!(diverged(&mut test_replicas(&[&[6], &[5], &[5]]), &all), [(0, 1)]);
-}
-
-#[test]
-fn without_majority_the_leader_has_the_reference_digest() {
-    assert_eq!(diverged(&mut test_replicas(&[&[5], &[6]]), &voters(&[0, 1])), [(1, 0)]);
-    let four = test_replicas(&[&[5], &[5], &[6], &[6]]);
-    assert_eq!(diverged(&mut { four }, &voters(&[0, 1, 2, 3])), [(2, 0), (3, 0)]);
-}
-
-#[test]
-fn without_majority_no_replica_diverges_before_all_voters_have_reported() {
+    assert!(diverged(&mut test_replicas(&[&[5], &[5], &[5]]), &all).is_empty());
+    assert_eq!(diverged(&mut test_replicas(&[&[5], &[5], &[6]]), &all), [2]);
+    assert_eq!(diverged(&mut test_replicas(&[&[6], &[5], &[5]]), &all), [1, 2]);
     // The third one is silent.
-    assert_eq!(diverged(&mut test_replicas(&[&[5], &[6]]), &voters(&[0, 1, 2])), []);
-}
-
-#[test]
-fn learner_is_compared_and_has_no_say_in_the_reference_digest() {
-    let learners = vec![replica(2)];
-    let replicas = Replicas { learners, ..voters(&[0, 1]) };
-    assert_eq!(diverged(&mut test_replicas(&[&[5], &[5], &[6]]), &replicas), [(2, 0)]);
-    assert_eq!(diverged(&mut test_replicas(&[&[5], &[6], &[6]]), &replicas), [(1, 0), (2, 0)]);
+    assert_eq!(diverged(&mut test_replicas(&[&[5], &[6]]), &all), [1]);
 }
 
 #[test]
 fn workers_are_compared_at_the_same_index() {
     let all = voters(&[0, 1]);
     let mut ahead = test_replicas(&[&[5, 5], &[5, 5, 7, 8]]);
-    assert_eq!(diverged(&mut ahead, &all), []);
+    assert!(diverged(&mut ahead, &all).is_empty());
     assert_eq!(ahead[0].check.verified_index(), 2);
 
     // One that lags answers as soon as it has come so far.
     let mut behind = test_replicas(&[&[5, 5], &[5]]);
-    assert_eq!(diverged(&mut behind, &all), []);
+    assert!(diverged(&mut behind, &all).is_empty());
     assert_eq!(behind[0].check.verified_index(), 0);
     behind[1].run(2, 6);
     let ran = behind[1].progress();
@@ -125,10 +101,7 @@ fn workers_are_compared_at_the_same_index() {
         panic!("it has run what it was asked for");
     };
     let sent = behind[0].check.compare(replica(0), replica(1), index, digest, &all);
-    assert_eq!(
-        sent,
-        [Outgoing { to: replica(1), message: DivergenceMessage::Diverged(replica(0)) }]
-    );
+    assert_eq!(sent, [Outgoing { to: replica(1), message: DivergenceMessage::Differs(2) }]);
 }
 
 #[test]
