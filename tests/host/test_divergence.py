@@ -175,7 +175,7 @@ def test_different_answer_is_named_and_repaired(monkeypatch):
         assert cluster.status()["differences"] == []
         assert [booking.take(), booking.take()] == ["ok", "full"]
 
-        until(lambda: "has taken the leader's state" in diverging.log)
+        until(lambda: "has taken the leader's state at entry" in diverging.log)
         assert re.search("objects diverged from .* a call of seats.Seats.take", diverging.log)
         command = [sys.executable, "-m", "concoord", "status", "-b", leader.address]
         done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)

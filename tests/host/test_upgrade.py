@@ -136,7 +136,7 @@ def test_replica_that_missed_upgrades_migrates_or_installs_the_state(site: Site)
             site.kill(2)
             site.upgrade(with_migration(f"assert not os.getcwd().endswith('{failing}')"))
             site.start(2, "-b", site.address(0))
-        until(lambda: "has taken the leader's state" in site.log(2))
+        until(lambda: "has taken the leader's state at entry" in site.log(2))
 
 
 def test_backup_is_migrated_to_a_newer_class(site: Site) -> None:
