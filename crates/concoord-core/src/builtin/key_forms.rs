@@ -1,8 +1,14 @@
-//! The forms in which a key may have been stored before its class gained fields.
+//! Lets a `Map` find a key that was stored before the key's class gained fields with defaults.
 //!
-//! Replicas lack the class. So a Python client lists the fields that have their defaults, in an uncompared
-//! attribute of each instance in a key. Python reads a stored instance without such a field as an equal one.
-//! A field whose default comes from a user's function is listed with `()` after its name.
+//! Python treats a stored instance that lacks such a field as equal to an instance with the default. But
+//! replicas don't have the class. So each instance in a key from a Python client lists its fields that have
+//! their defaults, in the attribute `DEFAULTS`. A lookup that misses then tries the *earlier forms* of the
+//! key: the same key without some of those fields.
+//!
+//! A class may also change in a way that no earlier form covers. The table therefore counts the *shapes* of
+//! its keys, that is, their classes with the names of their fields, and a lookup that misses gives a
+//! warning. This warning is part of the digest that replicas compare, so only a new cluster version may
+//! change when it is given.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,22 +17,26 @@ use concoord_protocol::value::{DEFAULTS, Instance, InstanceKind, Value, may_have
 use super::stored_value::{Key, StoredValue};
 use crate::object::Warning;
 
-/// A search tries each subset of at most so many fields: the last ones, where new fields usually are.
+/// A lookup omits each subset of at most this many fields. It takes the last fields with defaults, since
+/// new fields are usually added at the end.
 const FIELDS_MAX: usize = 4;
 
-/// Bounds the work for a call. With more shapes of a class than a search tries, one is named anyway.
+/// A call examines at most this many stored shapes, which bounds its work. That is one more than the forms
+/// that a lookup tries, so a class with more shapes has probably changed in another way, too.
 const SHAPES_MAX: usize = (1 << FIELDS_MAX) + 1;
 
-/// Follows the name of a field that may have its default.
+/// Follows the name of a listed field whose default comes from a user's function. The client does not call
+/// that function, so the field may or may not have its default. A lookup never omits such a field.
 const FACTORY: &str = "()";
 
-/// Larger keys have no earlier forms.
+/// A lookup tries no earlier forms of a key that is larger than this.
 const KEY_BYTES_MAX: usize = 4 << 10;
 
-/// A key as a client has sent it.
+/// A key from a client, from which its present and its earlier forms are derived.
 pub(super) struct KeyForms {
-    /// It has no names of zones.
+    /// The key, without the names of time zones.
     value: Value,
+    /// The fields that an earlier form may lack.
     defaulted: Vec<Field>,
 }
 
@@ -37,7 +47,7 @@ struct Field {
     name: String,
 }
 
-/// A class as an instance shows it.
+/// The class of an instance in a key, with the names of the fields that this instance has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Shape {
     class: String,
@@ -46,7 +56,7 @@ struct Shape {
 }
 
 impl Shape {
-    /// A named tuple has none, since it equals any tuple with its items.
+    /// Returns `None` for a named tuple: it equals any tuple with its items, whatever its class.
     fn of(instance: &Instance) -> Option<Self> {
         (instance.kind != InstanceKind::NamedTuple).then(|| Self {
             class: instance.name.clone(),
@@ -89,7 +99,8 @@ impl StoredShapes {
         shapes.take(SHAPES_MAX)
     }
 
-    /// Whether no key has the class of this shape, and some key has its fields in another class.
+    /// Whether the class of `new` may have been renamed: no stored key has that class, but some stored key
+    /// has the same fields in another class.
     fn suggest_renaming(&self, new: &Shape) -> bool {
         let mut others = self.0.keys().take(SHAPES_MAX);
         self.of_class(&new.class).next().is_none() && others.any(|old| old.fields == new.fields)
@@ -110,7 +121,7 @@ impl KeyForms {
         Self { value, defaulted }
     }
 
-    /// Returns the key with all its fields, as it is stored.
+    /// Returns the key with all its fields, and without its lists of defaults. A new entry gets this form.
     pub(super) fn present(&self) -> Key {
         self.without(&[])
     }
@@ -124,8 +135,8 @@ impl KeyForms {
         })
     }
 
-    /// Names a class of this key that has changed since some key was stored, so that none of the forms
-    /// would find that one.
+    /// Returns a warning if a class in this key has changed since some key was stored, in a way that makes
+    /// all earlier forms miss that stored key.
     pub(super) fn changed_class(mut self, stored: &StoredShapes) -> Option<Warning> {
         let mut present = BTreeMap::new();
         each_instance(&mut self.value, &mut |instance| {
@@ -144,7 +155,7 @@ impl KeyForms {
                 })
         };
         let changed = present.iter().find(|(new, defaulted)| {
-            // A key may have classes of the same name from two modules.
+            // A key may have classes of the same name from two modules. A shape in this key is no old one.
             let mut others = stored.of_class(&new.class).filter(|it| !present.contains_key(it));
             others.any(|old| has_changed(old, new, defaulted))
         });
@@ -158,7 +169,8 @@ impl KeyForms {
     fn without(&self, omitted: &[&Field]) -> Key {
         let mut value = self.value.clone();
         each_instance(&mut value, &mut |instance| {
-            // A large key has no field to omit, and must not cost a copy of its class's name for each.
+            // `defaulted_in` copies the name of the class for each field. That would be costly for a large
+            // key, which has no fields to omit anyway.
             let defaulted = if omitted.is_empty() { Vec::new() } else { defaulted_in(instance) };
             for field in defaulted.iter().filter(|field| omitted.contains(field)) {
                 instance.fields.retain(|(name, _)| *name != field.name);
@@ -169,8 +181,8 @@ impl KeyForms {
     }
 }
 
-/// Whether two keys have instances of the same classes, with the same fields. Named tuples are equal
-/// even if they don't.
+/// Whether two keys have instances of the same classes, with the same fields. Equality of the keys does not
+/// show that: named tuples with equal items are equal, whatever their classes and fields.
 pub(super) fn have_same_fields(one: &StoredValue, other: &StoredValue) -> bool {
     let fields_of = |key: &StoredValue| {
         let mut fields = Vec::new();

@@ -54,7 +54,7 @@ pub const HISTORY_BYTES_DEFAULT: u64 = 128 << 20;
 /// long results need it if a client compacts at once.
 const COLLECT_DELAY_MS: u64 = 5000;
 
-/// After so many changes, the deletion of old versions pauses for other calls.
+/// After this many changes, the deletion of old versions pauses for other calls.
 const COLLECTED_MAX: usize = 10_000;
 
 /// The timer for that deletion. All others have the id of their lease, which is never 0.

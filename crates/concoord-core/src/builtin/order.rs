@@ -153,7 +153,7 @@ enum Family {
     TimeDelta,
     Decimal,
     Uuid,
-    /// Instances of dataclasses with `order=True`. Those of the same class are compared by their
+    /// Instances of dataclasses with `order=True`. Instances of the same class are compared by their
     /// fields.
     Instance,
     /// Values that Python can't compare, or for which `<` is no total order, such as sets.

@@ -1,4 +1,4 @@
-//! Permits: what callers acquire with a fencing token, such as those of a semaphore.
+//! Permits: what callers acquire with a fencing token, such as the permits of a semaphore.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,7 +89,7 @@ impl Permits {
         successors(self.revoked.first(), next).map(|(caller, _)| *caller)
     }
 
-    /// Returns whether the caller has at least so many permits, held or revoked.
+    /// Returns whether the caller has at least `count` permits, held or revoked.
     pub(crate) fn has_at_least(&self, caller: Caller, count: usize) -> bool {
         let own = self.by_caller.range(all_of(caller)).chain(self.revoked.range(all_of(caller)));
         own.take(count).count() == count

@@ -103,7 +103,8 @@ impl StoredValue {
     }
 }
 
-/// Moves bytes out of a buffer that is much larger: one that has grown may be half empty.
+/// Copies bytes out of a buffer that is much larger than they are. A buffer that has grown may be half
+/// empty.
 fn fitted(bytes: Bytes) -> Bytes {
     if bytes.len() <= 64 {
         return bytes;

@@ -40,7 +40,7 @@ impl<D: Ord + Serialize + DeserializeOwned> Tracker<D> {
     /// Passes the saved items to `each` in the order of their numbers, and returns their tracker.
     ///
     /// # Errors
-    /// If a key is invalid, and those of `each`.
+    /// If a key is invalid, or if `each` fails.
     pub(crate) fn load(
         items: Items<'_>,
         mut each: impl FnMut((u64, D), Bytes) -> Result<(), RestoreError>,

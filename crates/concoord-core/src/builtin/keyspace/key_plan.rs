@@ -1,7 +1,7 @@
 //! Decides the branches of a request, and finds each reason why it could fail.
 //!
-//! All comparisons see the state before the request, also those of nested transactions. So nothing
-//! changes before this is done, and nothing has to be undone.
+//! All comparisons see the state before the request, even the comparisons of nested transactions. So
+//! nothing changes before this is done, and nothing has to be undone.
 
 use concoord_protocol::value::Value;
 
@@ -100,7 +100,7 @@ impl Planner<'_> {
         lease.map_or(Ok(()), |id| self.space.leases.check(id, put.within.as_deref()))
     }
 
-    /// Counts the work of looking at keys so many times.
+    /// Counts the work of looking at the keys in the range `keys`, multiplied by `times`.
     fn visit(
         &mut self,
         keys: &KeyRange,

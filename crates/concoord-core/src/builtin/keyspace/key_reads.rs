@@ -136,7 +136,8 @@ fn selected<'a>(
     let last = after.and_then(|key| versions.find(key, at));
     let follows = |it: &&Change| last.is_none_or(|last| order(it, &last) == Ordering::Greater);
     let mut all: Vec<_> = versions.range(&range.keys, at).filter(passes).filter(follows).collect();
-    // Only those need to be sorted that a result can have, and one that shows that there are more.
+    // Sort only the keys that fit into a result, plus one more key, which shows that the result is
+    // incomplete.
     let needed = range.limit.min(RESULT_FULL_BYTES / ENTRY_OVERHEAD_BYTES + 1) + 1;
     if all.len() > needed {
         all.select_nth_unstable_by(needed, order);

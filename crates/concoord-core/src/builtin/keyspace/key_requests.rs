@@ -71,7 +71,8 @@ pub(super) struct Compare {
     pub(super) keys: KeyRange,
     pub(super) target: EntryPart,
     pub(super) holds: fn(Ordering) -> bool,
-    /// The operand. Only the one that suits the target is set.
+    /// The operand of the comparison is `bytes` or `number`. Only the field that suits the target is
+    /// set.
     pub(super) bytes: Vec<u8>,
     pub(super) number: i64,
 }

@@ -97,7 +97,8 @@ pub(super) struct Stamp {
     pub(super) lease: i64,
 }
 
-/// The state after a revision, and after the changes of the next one that precede a position.
+/// A point in the history: the state after a revision, plus the next revision's changes before a given
+/// position.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct At {
     pub(super) revision: i64,

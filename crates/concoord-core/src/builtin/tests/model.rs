@@ -14,8 +14,8 @@ use crate::object::Object;
 /// A pair of methods that acquire and release the object.
 struct Mode {
     acquire: &'static str,
-    /// Whether the methods are those of a lock: `acquire` has the parameter `blocking` before the
-    /// timeout, and a holder may acquire the lock again.
+    /// Whether the methods behave like a lock's methods: `acquire` has the parameter `blocking` before
+    /// the timeout, and a holder may acquire the lock again.
     is_lock: bool,
     release: &'static str,
 }

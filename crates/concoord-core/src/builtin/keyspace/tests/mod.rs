@@ -1,4 +1,4 @@
-//! Tests of the key space. `make test-etcd` compares its answers with those of etcd.
+//! Tests of the key space. `make test-etcd` compares its answers with etcd's answers.
 
 use std::collections::BTreeMap;
 
