@@ -76,7 +76,8 @@ use crate::replica::{Event, NamedStep, SavedChanges, WorkerAction};
 /// The time limit of a method that has had a timeout before.
 const SHORT_LIMIT: Duration = Duration::from_secs(2);
 
-/// That limit is at least so many times the longest successful run of the method.
+/// The short time limit of a method is raised to this many times the method's longest successful run,
+/// up to the usual limit.
 const LONGEST_RUN_FACTOR: u32 = 4;
 
 /// A step that takes longer than the short limit divided by this factor waits for a verdict. So the
@@ -757,7 +758,7 @@ impl Journal {
             return None;
         }
         if let SavedChanges::Complete(_, changes) = &mut saved {
-            // The carried changes are older, so those of this checkpoint overwrite them.
+            // The carried changes are older, so the changes of this checkpoint overwrite them.
             let mut all = std::mem::take(&mut self.progress.carried);
             all.merge(std::mem::take(changes));
             *changes = all;
@@ -945,7 +946,7 @@ impl Journal {
                 return None;
             }
             // The replica must decide: without this checkpoint, its sets would iterate differently from
-            // those of replicas that complete it.
+            // the sets of replicas that complete it.
             StateWork::Checkpoint(number) => {
                 self.failed = true;
                 return Some(Event::CheckpointCrashed(number));

@@ -1,19 +1,21 @@
-//! The units at which workers have ended, and those that must not run again.
+//! Records which units were running when a worker crashed or timed out, and which units must not run
+//! again. A *unit* is one piece of user code in a step or a read, such as a method call or a timer.
 //!
-//! A unit that was running when a worker ended is a *suspect*. After one timeout, or several crashes in a
-//! row, it is the *culprit*. The replica then *quarantines* the attempt at its step: no worker gets it
-//! until the log has a verdict.
+//! A unit that was running when a worker ended is a *suspect*. After one timeout, or several crashes in
+//! a row, the unit is the *culprit*. The replica then *quarantines* this attempt to run the step: no
+//! worker gets the step until the log has a *verdict*, an entry that says whether to skip the unit.
 //!
 //! A durable replica keeps this record across restarts. If a call exhausts the memory, Kubernetes kills
 //! all processes of the container, and the replica would otherwise run the call again, for ever.
 //!
 //! # Invariants
 //!
-//! - A unit that has run to its end is no suspect any more. So only crashes in a row count against it.
-//! - No crash or timeout quarantines a *final* step: one that this replica has externalized, or that the
-//!   log has decided to keep. An earlier quarantine has no effect once the log has decided its step.
-//! - A quarantine outlasts the skip. After a restart, the replica may not know yet that the skip is
-//!   committed.
+//! - A unit that has run to its end is no longer a suspect. So only consecutive crashes are counted.
+//! - No crash or timeout quarantines a *final* step. A step is final if the log has decided to keep it,
+//!   or if this replica has *externalized* it: has made its effect visible, for example in a reply. An
+//!   earlier quarantine has no effect once the log has decided its step.
+//! - A quarantine stays after the log has skipped the unit, because after a restart, the replica may
+//!   not know yet that the skip is committed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,7 +32,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 const SUSPECTS_MAX: usize = 32;
 
-/// A shorter run raises no time limit.
+/// Runs of a method that take longer than this are remembered, and can raise the method's time limit.
 const NOTABLE_RUN: Duration = Duration::from_millis(250);
 
 /// How a worker has ended.
@@ -42,7 +44,8 @@ pub(super) enum WorkerEnd {
 }
 
 impl WorkerEnd {
-    /// Returns how many ends of this kind in a row prove that the unit is their cause.
+    /// Returns how many times in a row a worker must end in this way during a unit, until the unit
+    /// counts as the cause.
     const fn needed(self) -> u8 {
         match self {
             Self::Timeout => 1,
@@ -52,14 +55,15 @@ impl WorkerEnd {
     }
 }
 
-/// Whether a unit is proven to end workers, or only suspected.
+/// Whether a unit is proven to make workers crash or time out, or is only suspected of it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
     Suspected,
     Proven,
 }
 
-/// Identifies a step or a read across restarts, which its number in the journal does not.
+/// Identifies a step or a read. Unlike the number in the journal, this id stays the same after a
+/// restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum WorkId {
     Step(Attempt),
@@ -71,16 +75,17 @@ struct Suspect {
     id: WorkId,
     culprit: Culprit,
     ends: u8,
-    /// Whether it must not run again. The file keeps the name that release 2.2 has given this field.
+    /// Whether the step or read must not run again. In the file, the field keeps its name from release
+    /// 2.2.
     #[serde(rename = "is_barred")]
     is_quarantined: bool,
-    /// Its number in the journal, once a worker has got it.
+    /// The number of the step or read in the journal; `None` until it is passed to a worker.
     #[serde(skip)]
     number: Option<u64>,
 }
 
 impl Suspect {
-    /// Returns the attempt at its step; `None` for a read.
+    /// Returns the attempt at a step in which the suspect ran; `None` if it ran in a read.
     const fn attempt(&self) -> Option<Attempt> {
         match self.id {
             WorkId::Step(attempt) => Some(attempt),
@@ -88,8 +93,9 @@ impl Suspect {
         }
     }
 
-    /// Whether that work must not run. A replica may abstain at an attempt before it knows that the log
-    /// has ended the earlier ones. So those must not run either.
+    /// Whether the quarantine of this suspect forbids running `work`. The quarantine also covers
+    /// earlier attempts at the same step, because a replica may quarantine the leader's attempt before
+    /// it learns that the log has ended the earlier attempts.
     fn forbids(&self, work: WorkId) -> bool {
         let is_covered = match (self.id, work) {
             (WorkId::Step(own), WorkId::Step(other)) => own.step == other.step && other <= own,
@@ -106,39 +112,43 @@ pub trait EvidenceWriter {
     /// a loss of power.
     fn write(&self, evidence: &Evidence, sync: bool);
 
-    /// Starts to persist that the worker has finished all steps up to this one. Returns false if the
-    /// disk is busy with earlier ones.
+    /// Starts to persist that the worker has finished all steps up to `step`. Returns false if the disk
+    /// is still busy with earlier writes of the progress.
     fn write_progress(&self, step: u64) -> bool;
 }
 
-/// What the next process must know.
+/// The part of the crash record that is saved for the next start of the replica.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Evidence {
-    /// The replica was stopped, so the unit that was running then is no suspect.
+    /// Whether the replica has stopped in an orderly way. If so, the unit that was running is no
+    /// suspect.
     has_stopped: bool,
-    /// The latest one is last.
+    /// The suspects, from the oldest to the newest.
     suspects: Vec<Suspect>,
 }
 
-/// The record of one replica. The journals of all versions of the code share it.
+/// The crash record of one replica. Each version of the hosted code has a journal, and all share this
+/// record.
 #[derive(Default)]
 pub struct CrashRecord {
     file: Option<Box<dyn EvidenceWriter>>,
     evidence: Evidence,
-    /// The last step that this replica has externalized.
+    /// The last step whose effect this replica has externalized (made visible outside).
     externalized: u64,
     limits: Limits,
-    /// The longest time that a unit of each method has taken, of those that have ended.
+    /// For each method with a run longer than [`NOTABLE_RUN`]: the duration of its longest finished
+    /// run.
     longest_runs: BTreeMap<MethodName, Duration>,
     /// The last step that was written to the disk as finished.
     progress: u64,
-    /// The time of that write.
+    /// When `progress` was last written to the disk.
     progress_at: Option<Duration>,
 }
 
 impl CrashRecord {
-    /// Continues from what the last process has left: its evidence, the last step that it has
-    /// `externalized`, and the last `mark` of its worker.
+    /// Opens the record with the data that the previous process has saved: its evidence, the last step
+    /// that it has `externalized`, and the last `mark` of its worker, which names the unit that was
+    /// running.
     #[must_use]
     pub fn open(
         file: Box<dyn EvidenceWriter>,
@@ -159,14 +169,15 @@ impl CrashRecord {
         this
     }
 
-    /// The replica stops. Nothing is written later.
+    /// Records that the replica stops in an orderly way. The file is not written after this call.
     pub fn stop(&mut self) {
         self.evidence.has_stopped = true;
         self.save(false);
         self.file = None;
     }
 
-    /// Records that the replica externalizes all steps up to this one. Call it in each turn.
+    /// Records that the effects of all steps up to `step` become visible outside of this replica. Call
+    /// this in each turn.
     pub fn record_progress(&mut self, step: u64, now: Duration) {
         self.externalized = self.externalized.max(step);
         let Some(file) = &self.file else { return };
@@ -196,22 +207,23 @@ impl CrashRecord {
         }
     }
 
-    /// Returns the longest time that the method of that unit has taken, if that is notable.
+    /// Returns the longest finished run of the unit's method; zero if no run exceeded [`NOTABLE_RUN`].
     pub(super) fn longest_run(&self, unit: &Unit) -> Duration {
         self.longest_runs.get(&unit.method_name()).copied().unwrap_or_default()
     }
 
-    /// Whether that step can't be skipped any more.
+    /// Whether `step` can no longer be skipped, because it is externalized or the log has decided it.
     pub(super) fn is_final(&self, step: u64) -> bool {
         step <= self.externalized.max(self.limits.decided)
     }
 
-    /// Whether the marked unit belongs to a step that can't be skipped any more.
+    /// Whether the unit that `mark` names belongs to a step that can no longer be skipped.
     pub(super) fn is_in_final_step(&self, mark: &Mark) -> bool {
         mark.attempt.is_some_and(|attempt| self.is_final(attempt.step))
     }
 
-    /// Counts the end of a worker against the marked unit.
+    /// Records that a worker ended while it ran the unit that `mark` names. Returns whether this has
+    /// now happened often enough to prove that the unit is the cause.
     pub(super) fn count_end(&mut self, mark: &Mark, ending: WorkerEnd, was_slow: bool) -> Cause {
         let id = match mark.attempt {
             Some(attempt) => WorkId::Step(attempt),
@@ -229,12 +241,14 @@ impl CrashRecord {
             let culprit = Culprit { place: mark.place, method, was_slow };
             self.add(Suspect { id, culprit, ends, is_quarantined: is_proven, number: None });
         }
-        // A quarantine must survive a loss of power.
+        // Sync the file if the unit is the proven cause, because a quarantine must survive a loss of
+        // power.
         self.save(is_proven);
         if is_proven { Cause::Proven } else { Cause::Suspected }
     }
 
-    /// Removes the suspect at that place, unless it is quarantined.
+    /// Removes and returns the suspect at `place` in the step or read `id`, unless the suspect is
+    /// quarantined.
     fn take_suspect(&mut self, id: WorkId, place: Place) -> Option<Suspect> {
         let suspects = &mut self.evidence.suspects;
         let at = suspects
@@ -243,21 +257,23 @@ impl CrashRecord {
         Some(suspects.remove(at))
     }
 
-    /// Quarantines an attempt that the log has ended. It need not have failed at this replica.
+    /// Quarantines an attempt that a verdict in the log has ended, even if the attempt has not failed
+    /// at this replica.
     pub(super) fn quarantine(&mut self, attempt: Attempt) {
         if self.add_quarantine(attempt, &Culprit::default()) {
             self.save(false);
         }
     }
 
-    /// Quarantines an attempt that has failed at the leader. That relies on it, also after a loss of power.
+    /// Quarantines an attempt that has failed at the leader, and that this replica can't run. The
+    /// leader relies on the quarantine, so the file is synced to survive a loss of power.
     pub(super) fn abstain(&mut self, attempt: Attempt, culprit: &Culprit) {
         if self.add_quarantine(attempt, culprit) {
             self.save(true);
         }
     }
 
-    /// Returns false if the attempt had a quarantine.
+    /// Quarantines the attempt in memory. Returns false if the attempt was already quarantined.
     fn add_quarantine(&mut self, attempt: Attempt, culprit: &Culprit) -> bool {
         let id = WorkId::Step(attempt);
         if self.evidence.suspects.iter().any(|it| it.id == id && it.is_quarantined) {
@@ -273,14 +289,14 @@ impl CrashRecord {
         self.evidence.suspects.iter().any(|suspect| matches!(suspect.id, WorkId::Read(_)))
     }
 
-    /// Whether that step or a later one has a suspect.
+    /// Whether the step `first` or any later step has a suspect.
     pub(super) fn suspects_a_step_from(&self, first: u64) -> bool {
         let mut attempts = self.evidence.suspects.iter().filter_map(Suspect::attempt);
         attempts.any(|attempt| attempt.step >= first)
     }
 
-    /// The worker is about to get the step or read with that number. Returns the culprit if that
-    /// step or read is quarantined.
+    /// Checks a step or read before the worker gets it under `number`. Returns the culprit if the step
+    /// or read is quarantined.
     pub(super) fn check(&mut self, id: WorkId, number: u64) -> Option<Culprit> {
         let is_kept = matches!(id, WorkId::Step(attempt) if attempt.step <= self.limits.decided);
         for suspect in &mut self.evidence.suspects {
@@ -294,7 +310,8 @@ impl CrashRecord {
         None
     }
 
-    /// The worker has answered all steps and reads up to that number.
+    /// Forgets the suspects in all steps and reads up to `number`, because the worker has answered
+    /// them.
     pub(super) fn answered(&mut self, number: u64) {
         self.forget(|suspect| suspect.number.is_some_and(|it| it <= number));
     }
@@ -313,7 +330,8 @@ impl CrashRecord {
     fn add(&mut self, suspect: Suspect) {
         let suspects = &mut self.evidence.suspects;
         if suspects.len() >= SUSPECTS_MAX {
-            // Drop a read, or else the earliest step: the quarantine of the latest step may still count.
+            // The list is full. Drop the suspect of a read, or else of the earliest step, because the
+            // quarantine of the latest step may still be needed.
             let ranked = suspects.iter().enumerate();
             let least_needed =
                 ranked.min_by_key(|(_, suspect)| (suspect.attempt(), suspect.is_quarantined));

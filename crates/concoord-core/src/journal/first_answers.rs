@@ -1,8 +1,10 @@
-//! Compares the answers of a worker that repeats steps with those that the replica has got.
+//! Checks that a new worker, which repeats the steps since the last checkpoint, gives the same answers
+//! as the worker before it.
 //!
-//! A method that depends on a global variable may answer otherwise in a new process. Clients have the
-//! first answer, and the object now has the effect of the second one. If all workers restart together, or
-//! if there is only one, no comparison between replicas can find that.
+//! A method that depends on a global variable may give a different answer in a new process. Clients
+//! then have the first answer, while the object has the effect of the second run. A comparison between
+//! replicas can't find this difference if all workers restart together, or if there is only one
+//! replica.
 
 use std::collections::VecDeque;
 
@@ -12,9 +14,9 @@ use crate::machine::AnswerHash;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct FirstAnswers {
-    /// The steps since the saved state, in order.
+    /// The hash of the first answer to each step since the saved state, in the order of the steps.
     steps: VecDeque<AnsweredStep>,
-    /// The hash of what the worker has reported about its present step.
+    /// The hash of what the worker has reported so far about the step that it is running.
     open_hash: u64,
 }
 
@@ -25,7 +27,8 @@ struct AnsweredStep {
 }
 
 impl FirstAnswers {
-    /// Takes the progress of a step. Returns false if that step has ended otherwise than the first time.
+    /// Records a progress report of the worker. Returns false if the report ends a repeated step, and
+    /// the step's answer differs from its first answer.
     pub(super) fn check(&mut self, progress: &StepProgress) -> bool {
         if !matches!(progress, StepProgress::Noted(..)) {
             self.open_hash = self.open_hash.wrapping_add(AnswerHash::of_progress(progress));
@@ -43,18 +46,19 @@ impl FirstAnswers {
         at.ok().and_then(|at| self.steps.get(at)).is_none_or(|first| *first == ended)
     }
 
-    /// The worker has ended, maybe in the middle of a step.
+    /// Discards the reports about an unfinished step, because the worker has ended.
     pub(super) const fn interrupt(&mut self) {
         self.open_hash = 0;
     }
 
-    /// No worker will repeat the steps up to that number.
+    /// Forgets the answers of the steps up to `number`, because no worker will repeat these steps.
     pub(super) fn forget_until(&mut self, number: u64) {
         let count = self.steps.partition_point(|step| step.number <= number);
         self.steps.drain(..count);
     }
 
-    /// A verdict has changed the step with that number, and so maybe the later ones.
+    /// Forgets the answers of the steps from `number` on. A verdict has changed that step, so its
+    /// answer and all later answers may rightly differ.
     pub(super) fn forget_from(&mut self, number: u64) {
         let count = self.steps.partition_point(|step| step.number < number);
         self.steps.truncate(count);

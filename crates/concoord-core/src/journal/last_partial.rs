@@ -1,53 +1,58 @@
-//! The changes of the last partial checkpoint.
+//! Keeps the changes of the last *partial checkpoint*: a checkpoint that could not be stored, because
+//! some objects can't be pickled. It contains the changes of all other objects.
 //!
-//! While an object can't be pickled, the store gets no checkpoint, so a new worker repeats ever more
-//! steps. Methods that are not deterministic would then replace what the replicas have long compared. So
-//! the worker gets these changes in place of its own, as soon as it has repeated the same steps.
+//! While an object can't be pickled, the store gets no checkpoint, so a new worker must repeat more and
+//! more steps. If methods are not deterministic, repeating them would replace states that the replicas
+//! have already compared. So as soon as the new worker has repeated the steps of the partial
+//! checkpoint, it gets the kept changes, which replace its own results.
 
 use std::sync::Arc;
 
 use concoord_store::NamedChanges;
 use serde::{Deserialize, Serialize};
 
-/// The steps between the saved state and a checkpoint. Unlike its number, this is the same after a restart.
+/// The steps between the saved state and a checkpoint. The span identifies the checkpoint across
+/// restarts, which the checkpoint's number does not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StepSpan {
     pub(super) first: u64,
     pub(super) last: u64,
-    /// How many of their units are skipped.
+    /// How many units of these steps are skipped.
     pub(super) skips: usize,
 }
 
-/// What some steps have changed, with an empty record for each object that can't be pickled.
+/// The records that a span of steps has changed. An object that can't be pickled has an empty record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartialChanges {
     span: StepSpan,
     changes: NamedChanges,
 }
 
-/// Keeps the [`PartialChanges`] for the next process. The replica works without them, so it returns no error.
+/// Saves the [`PartialChanges`] for the next start of the replica. The replica also works without them,
+/// so the writer returns no error.
 pub trait PartialWriter {
-    /// Starts to replace the kept changes, or to delete them.
+    /// Starts to replace the saved changes with `changes`. `None` deletes them.
     fn write(&self, changes: Option<Arc<PartialChanges>>);
 }
 
-/// The last partial checkpoint of a replica. All its journals share it.
+/// The last partial checkpoint of a replica. All journals of the replica share it.
 #[derive(Default)]
 pub struct LastPartial {
     file: Option<Box<dyn PartialWriter>>,
     kept: Option<Arc<PartialChanges>>,
-    /// Whether the file has changes that a complete checkpoint is about to replace.
+    /// Whether the file still has forgotten changes. They are deleted once the store has a complete
+    /// checkpoint.
     is_file_outdated: bool,
 }
 
 impl LastPartial {
-    /// Continues with what the last process has kept.
+    /// Starts with the changes that the previous process has saved in the file.
     #[must_use]
     pub fn open(file: Box<dyn PartialWriter>, kept: Option<Arc<PartialChanges>>) -> Self {
         Self { file: Some(file), kept, is_file_outdated: false }
     }
 
-    /// Returns the changes of exactly these steps.
+    /// Returns the kept changes if they belong to exactly the steps of `span`.
     pub(super) fn of(&self, span: StepSpan) -> Option<&NamedChanges> {
         self.kept.as_ref().filter(|kept| kept.span == span).map(|kept| &kept.changes)
     }
@@ -58,7 +63,8 @@ impl LastPartial {
         self.kept.is_none()
     }
 
-    /// Whether a worker that has run these steps has yet to get the kept changes.
+    /// Whether the kept changes belong to `span` or end at a later step. A worker that has run only
+    /// `span` has then not received them yet.
     pub(super) fn is_ahead_of(&self, span: StepSpan) -> bool {
         self.kept.as_ref().is_some_and(|kept| kept.span == span || kept.span.last > span.last)
     }
@@ -69,7 +75,7 @@ impl LastPartial {
         self.write();
     }
 
-    /// Adds the records that a repair has brought at that checkpoint.
+    /// Adds the records that a repair has fetched from the leader to the kept changes.
     pub(super) fn patch(&mut self, patch: NamedChanges) {
         let Some(kept) = self.kept.take() else { return };
         let PartialChanges { span, mut changes } = Arc::unwrap_or_clone(kept);
@@ -77,12 +83,14 @@ impl LastPartial {
         self.keep(span, changes);
     }
 
-    /// Drops the changes. The file stays until the store has a checkpoint in their place.
+    /// Drops the changes from memory. The file keeps them until the store has a checkpoint that
+    /// replaces them.
     pub(super) fn forget(&mut self) {
         self.is_file_outdated |= self.kept.take().is_some();
     }
 
-    /// The store has all complete checkpoints.
+    /// Deletes the forgotten changes from the file, now that the store has written all complete
+    /// checkpoints.
     pub(super) fn handle_stored(&mut self) {
         if std::mem::take(&mut self.is_file_outdated) {
             self.write();

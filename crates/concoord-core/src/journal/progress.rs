@@ -8,7 +8,7 @@ use concoord_protocol::message::{SnapshotId, StepProgress, ToWorker};
 use concoord_protocol::unit::{Attempt, Mark};
 use concoord_store::NamedChanges;
 
-/// A frame has at most so many bytes of a patch.
+/// A frame has at most this many bytes of a patch.
 const PATCH_PIECE_BYTES: usize = 1 << 20;
 
 /// What the current worker has received and answered, besides the position in the requests.
