@@ -11,9 +11,9 @@
 //!    confirmed reads.
 //!
 //! The log itself is in memory (`memory`). A durable replica also persists it, and holds back the
-//! messages that depend on data which is not persisted yet (`persistence`).
-//! `disk_log` describes how a follower gets entries that are no longer in memory, `snapshot_offers`
-//! how one that lags behind the log gets a snapshot, and `elections` when a replica campaigns.
+//! messages that depend on data which is not persisted yet (`persistence`). `disk_log` describes how a
+//! follower gets entries that are no longer in memory, `snapshot_offers` how a follower that lags
+//! behind the log gets a snapshot, and `elections` when a replica campaigns.
 //!
 //! A witness stores the log and hosts no objects. Replicas with objects can't install a snapshot from
 //! it. They need its log to catch up, so a witness keeps all entries that one of them lacks.
@@ -355,8 +355,8 @@ impl Consensus {
             return;
         }
         self.ticks += 1;
-        // A tick may start an election, so a voter that must not campaign now gets none. Learners
-        // need ticks: the leader may have promoted one that does not know it yet. Without ticks it
+        // A tick may start an election, so a voter that must not campaign now gets none. Learners need
+        // ticks: the leader may have promoted a learner that does not know it yet. Without ticks it
         // would follow a leader that has stepped down for ever, and refuse its vote to others.
         if self.may_campaign() || !self.node.raft.promotable() {
             self.node.tick();

@@ -1,22 +1,25 @@
-//! The entries that are no longer in memory, but still on disk.
+//! Lets a leader send log entries that are no longer in its memory, but still on its disk.
 //!
 //! # Problem
 //!
-//! A peer that lags needs a checkpoint and all entries after it. While an object can't be saved, the
-//! last checkpoint stays the same, and these entries outgrow the memory.
+//! A peer that lags needs a checkpoint and all entries after it. While an object can't be saved, no new
+//! checkpoint completes, and the entries after the last checkpoint no longer fit into memory.
 //!
 //! # Steps
 //!
 //! 1. When the log in memory deletes an entry after the last checkpoint, [`DiskLog`] keeps its term.
-//!    For the library, the entry is still in the log.
-//! 2. A peer that needs such an entry gets empty appends. Its answers show where its log ends, also
-//!    after a lost message.
-//! 3. Once it has confirmed all that was sent, [`Consensus::take_disk_read`] returns its next index.
-//!    The server reads the segment with that entry. So at most one segment is under way to a peer.
-//! 4. [`Consensus::handle_disk_read`] keeps the entries with the right terms, since a segment may also
-//!    have some that a later leader has replaced. They stay in memory until the peer has them.
+//!    For the Raft library, the entry is still in the log.
+//! 2. A peer that needs such an entry gets append messages without entries. The peer's answers show
+//!    where its log ends, even after a lost message.
+//! 3. Once the peer has confirmed all entries that were sent, [`Consensus::take_disk_read`] returns the
+//!    index of its next entry. The server reads the log segment with that entry. So at most one segment
+//!    is being sent to a peer at a time.
+//! 4. [`Consensus::handle_disk_read`] keeps only the entries whose terms match the log, since a segment
+//!    may also contain entries that a later leader has replaced. The entries stay in memory until the
+//!    peer has them.
 //!
-//! A witness gets a snapshot instead, since its snapshots need no checkpoint.
+//! A witness gets a snapshot instead of these entries, since a snapshot for a witness needs no
+//! checkpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,12 +33,12 @@ use crate::format::durable::{Record, RecordKind};
 
 #[derive(Default)]
 pub(super) struct DiskLog {
-    /// The disk has all entries after this index; `None` if they must not be read from there.
+    /// The disk has all entries after this index; `None` if no entries may be read from the disk.
     kept_after: Option<u64>,
     /// Maps the first index of each term to that term. The entries on disk start after the first key,
     /// and end where those in memory start.
     terms: BTreeMap<u64, u64>,
-    /// The entries that were read for peers. Those of one part are consecutive.
+    /// The entries that were read from the disk for peers. Each part is a list of consecutive entries.
     parts: Vec<Vec<Entry>>,
     reading: Reading,
     /// The peers that have got an empty append in this heartbeat interval.
@@ -46,14 +49,14 @@ pub(super) struct DiskLog {
 enum Reading {
     #[default]
     Nothing,
-    /// The server reads the entries from this index on.
+    /// The server is reading the entries from this index on.
     From(u64),
-    /// The last read has failed. The next one waits for so many ticks.
+    /// The last read of the disk has failed. The next read waits for this many ticks.
     Paused(usize),
 }
 
 impl DiskLog {
-    /// Keeps the term at an index that the log in memory forgets.
+    /// Remembers the term of an entry that is deleted from memory, if the entry stays on disk.
     pub(super) fn keep_term(&mut self, index: u64, term: u64) {
         let is_kept = self.kept_after.is_some_and(|kept_after| kept_after <= index);
         if is_kept && self.term(index) != Some(term) {
@@ -61,7 +64,8 @@ impl DiskLog {
         }
     }
 
-    /// The disk has all entries after `index`. The log in memory starts after `memory_start`.
+    /// Records that the disk has all entries after `index`, and forgets the terms of earlier entries.
+    /// The log in memory starts after `memory_start`.
     fn keep_after(&mut self, index: Option<u64>, memory_start: u64) {
         self.kept_after = index;
         let Some(index) = index.filter(|index| *index < memory_start) else { return self.clear() };
@@ -76,7 +80,7 @@ impl DiskLog {
         self.parts.clear();
     }
 
-    /// Returns the index that the entries on disk start after; `None` if memory has all.
+    /// Returns the index after which the entries on disk start; `None` if all entries are in memory.
     pub(super) fn start(&self) -> Option<u64> {
         self.terms.keys().next().copied()
     }
@@ -86,7 +90,7 @@ impl DiskLog {
         self.terms.range(..=index).next_back().map(|(_, term)| *term)
     }
 
-    /// Returns the entries from that index on, as far as they were read.
+    /// Returns the consecutive entries from `index` on that were already read from the disk.
     pub(super) fn entries_from(&self, index: u64) -> &[Entry] {
         self.parts.iter().find_map(|part| part_from(part, index)).unwrap_or_default()
     }
@@ -98,7 +102,7 @@ fn part_from(part: &[Entry], index: u64) -> Option<&[Entry]> {
     part.get(at..)
 }
 
-/// Why a leader can't give a peer its log.
+/// The error when a leader can't read an entry from its disk that a peer needs.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "a member lacks entry {index}, which can't be read from the log on disk: {reason}. If that \
@@ -110,14 +114,15 @@ pub(crate) struct UnreadableEntry {
 }
 
 impl Consensus {
-    /// The disk has all entries after that index. With `None`, peers get only those in memory.
+    /// Records that the disk has all entries after `index`. With `None`, peers get only entries that
+    /// are in memory.
     pub(crate) fn keep_on_disk_after(&mut self, index: Option<u64>) {
         let log = self.node.mut_store();
         log.disk.keep_after(index, log.memory_start());
     }
 
-    /// Returns the index from which the server must read the log on disk, if a peer waits for that.
-    /// Also frees the entries that all their peers have got.
+    /// Returns the index from which the server must read the log on disk, if a peer waits for that
+    /// entry. Also frees the entries that were read earlier, once no peer needs them.
     pub(crate) fn take_disk_read(&mut self) -> Option<u64> {
         let disk = &self.node.store().disk;
         disk.start()?;
@@ -142,10 +147,12 @@ impl Consensus {
         Some(index)
     }
 
-    /// Sends the entries among these records to the peers that wait for them.
+    /// Takes the records that the server has read from the log on disk, and sends their entries to the
+    /// peers that wait for them.
     ///
     /// # Errors
-    /// If the records lack the requested entry. It is read again after a pause.
+    /// If the read has failed, or the records lack the requested entry. The read is repeated after a
+    /// pause.
     pub(crate) fn handle_disk_read(
         &mut self,
         records: Result<Vec<Record>, ExternalError>,
@@ -193,8 +200,8 @@ impl Consensus {
         for id in Vec::from_iter(witnesses.map(|(id, _)| *id)) {
             self.set_snapshot_request(id, index_min);
             self.node.raft.send_append(id);
-            // If the witness answers before the transfer has ended, the library would keep the
-            // request, and send another snapshot.
+            // Withdraw the request at once. Otherwise, if the witness answered before the transfer has
+            // ended, the Raft library would keep the request, and send another snapshot.
             self.set_snapshot_request(id, INVALID_INDEX);
         }
     }
@@ -205,9 +212,10 @@ impl Consensus {
         }
     }
 
-    /// Whether to send this message: a peer that waits for the disk gets one empty append in each
-    /// heartbeat interval. The library creates one for each new entry, without any limit, and a peer
-    /// whose own disk is stuck would keep all its answers in memory.
+    /// Whether to send this message. A peer whose next entry is only on disk gets at most one empty
+    /// append in each heartbeat interval. The Raft library creates an empty append for each new entry,
+    /// without any limit, and a peer whose own disk is stuck would keep all its answers to them in
+    /// memory.
     pub(super) fn admit_probe(&mut self, message: &Message) -> bool {
         let log = self.node.mut_store();
         let is_probe = message.get_msg_type() == MessageType::MsgAppend
@@ -216,7 +224,8 @@ impl Consensus {
         !is_probe || log.disk.probed.insert(message.to)
     }
 
-    /// Returns the entries of this log among the records, from `first` on.
+    /// Returns the consecutive entries from index `first` on that `records` contains. Skips records
+    /// whose term does not match the log.
     fn consecutive_entries(
         &self,
         first: u64,

@@ -17,7 +17,7 @@ use super::{Consensus, Pace, Random};
 /// normal election timeout.
 const EARLY_CAMPAIGNS_MAX: u32 = 12;
 
-/// Slow disks prolong an election by at most so many election timeouts.
+/// Slow disks prolong an election by at most this many election timeouts.
 const WRITING_TIMEOUTS_MAX: usize = 4;
 
 /// No replica waits for more election timeouts before it campaigns.
@@ -134,8 +134,8 @@ impl Consensus {
         }
     }
 
-    /// Replaces the random election timeout of the library by one that depends only on the seed,
-    /// the term and the time. So a simulation can be repeated, however often the library draws. A
+    /// Replaces the random election timeout of the library with a timeout that depends only on the
+    /// seed, the term and the time. So a simulation can be repeated, however often the library draws. A
     /// witness or a reluctant replica waits longer, so that the others are elected first.
     pub(super) fn reset_election_timeout(&mut self) {
         let election = self.timing.election;

@@ -1,16 +1,18 @@
-//! Sends a large append only once to a follower whose log the leader is still probing.
+//! Sends a large append only once to a follower that the leader is *probing*: the leader does not know
+//! yet where the follower's log ends.
 //!
-//! The library repeats a probe with each answer to a heartbeat. On a slow link, those overtake it, and ten
-//! copies a second would queue up. So the copies go without their entries, until any append is answered.
+//! The Raft library repeats its probing append whenever the follower answers a heartbeat. On a slow
+//! link, heartbeats overtake the append, so ten copies of it would be queued each second. This module
+//! therefore removes the entries from the repeated appends, until the follower has answered an append.
 
 use std::collections::BTreeMap;
 
 use raft_rs::eraftpb::{Message, MessageType};
 
-/// Smaller appends are cheap to repeat.
+/// An append counts as large from this size on. Smaller appends are cheap to repeat.
 const LARGE_BYTES: usize = 16 << 10;
 
-/// The last large append to each peer, if no answer has come since.
+/// For each peer, the last large append that was sent to it, unless the peer has answered since.
 #[derive(Default)]
 pub(super) struct LargeProbes(BTreeMap<u64, Append>);
 
@@ -34,7 +36,8 @@ impl LargeProbes {
         }
     }
 
-    /// That peer has answered an append, or messages to it were lost.
+    /// Allows the large append to be sent to `peer` again. Call this when the peer has answered an
+    /// append, or when messages to the peer were lost.
     pub(super) fn forget(&mut self, peer: u64) {
         self.0.remove(&peer);
     }

@@ -153,7 +153,8 @@ impl Consensus {
         self.node.mut_store().offers.withdraw(Audience::Replicas);
     }
 
-    /// Keeps up to so many bytes of the log after a snapshot, until its recipients have caught up.
+    /// Keeps up to `bytes` bytes of the log after a snapshot, until the snapshot's recipients have
+    /// caught up.
     pub(crate) fn hold_log(&mut self, index: u64, bytes: u64) {
         self.node.mut_store().catching_up = Some((index, bytes as usize));
     }
