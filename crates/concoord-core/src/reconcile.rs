@@ -1,13 +1,19 @@
-//! The work on records for a comparison or a repair. `replica::health::copies` describes the protocol.
+//! Compares the records of a follower's store with the leader's records, and repairs the follower's
+//! store. `replica::health::copies` describes the protocol.
 //!
-//! It reads and writes the store, so the replica does none of it. It passes a [`Job`] to the thread of
-//! the store, and gets it back with its result. Each job is short, so that checkpoints need not wait.
+//! This work reads and writes the store, so the replica does not do it itself. The replica passes a
+//! [`Job`] to the store's thread, and gets the result back. Each job is short, so that checkpoints need
+//! not wait.
+//!
+//! Equal values may have different pickles. So replicas compare the *outline* of a record: a hash of
+//! its value and of each attribute, which does not depend on how the value was pickled. The *summary*
+//! of a table consists of sums over its records, such as the sum of their checksums.
 //!
 //! | at | owner | work |
 //! | --- | --- | --- |
 //! | the leader | `Reference` | answers the questions of one follower |
 //! | a follower | `Comparison` | finds the objects that have other values |
-//! | a follower | `Repair` | collects the checkpoint that makes its state the leader's |
+//! | a follower | `Repair` | builds the checkpoint that makes the follower's state equal to the leader's |
 
 mod comparison;
 mod reference;
@@ -26,32 +32,32 @@ pub(crate) use self::reference::Reference;
 pub(crate) use self::repair::Repair;
 pub(crate) use self::written_keys::WrittenKeys;
 
-/// What a follower asks about the state of the leader.
+/// A question that a follower sends to the leader about the leader's state at a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyQuestion {
     /// A question about hashes or records.
     Records(reconcile::Question),
-    /// Return the outlines of these records of that table.
+    /// Asks for the outlines (hashes of the values) of the records with these keys in this table.
     Outlines(String, Vec<Bytes>),
-    /// Return the part of the state that is no record, from this offset on.
+    /// Asks for the bytes of the state that is stored outside of the records, from this offset on.
     State(u64),
 }
 
-/// The answer to the [`CopyQuestion`] of the same name.
+/// The leader's answer. Each variant answers the [`CopyQuestion`] variant of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyAnswer {
     /// Hashes or records.
     Records(reconcile::Answer),
-    /// The outlines for the first few keys; `None` for an absent record.
+    /// The outlines for the first few requested keys; `None` for a key without a record.
     Outlines(Vec<Option<OutlinedRecord>>),
-    /// The next bytes; none at the end.
+    /// The next bytes of the state; empty once all bytes were sent.
     State(Bytes),
 }
 
-/// A record, with the outline of its value in place of the bytes.
+/// Describes a record by hashes, so that replicas can compare the record without sending its value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutlinedRecord {
-    /// What it adds to the summary of its table.
+    /// What this record adds to the summary of its table.
     summary: Summary,
     outline: Outline,
 }
@@ -63,8 +69,9 @@ impl OutlinedRecord {
     }
 }
 
-/// The hosted tables at a checkpoint that has failed, since some objects can't be pickled. Each of those has an
-/// empty record. No store gets this: the objects would be lost.
+/// The tables of the hosted classes at a checkpoint that has failed because some objects can't be
+/// pickled. Each such object has an empty record. A partial checkpoint is never written to a store,
+/// because these objects would be lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartialCheckpoint {
     /// The tables of all hosted classes.
@@ -73,7 +80,7 @@ pub struct PartialCheckpoint {
     pub changes: NamedChanges,
 }
 
-/// Work for the thread of the store, about the checkpoint at an index.
+/// A piece of work for the store's thread. The work concerns the checkpoint at `index`.
 #[derive(Debug)]
 pub struct Job {
     pub(crate) index: u64,
@@ -82,13 +89,15 @@ pub struct Job {
 
 #[derive(Debug)]
 pub(crate) enum Task {
-    /// Open this checkpoint or else the last stored one, for followers.
+    /// Open a view for followers to read: of the given partial checkpoint, or else of the last stored
+    /// checkpoint.
     Share(Option<PartialCheckpoint>),
     /// Answer a question of that follower.
     Answer(ReplicaId, Box<Reference>, CopyQuestion),
-    /// Open the tables of this checkpoint or else the last stored one, for this replica.
+    /// Open a view for this replica's own use: of the given partial checkpoint, or else of the last
+    /// stored checkpoint.
     Open(Option<PartialCheckpoint>),
-    /// Take the answer to the last question, if there was one, and continue.
+    /// Continue a comparison or repair, with the leader's answer if a question was asked.
     Advance(Walk, Option<CopyAnswer>),
 }
 
@@ -99,7 +108,7 @@ pub struct FinishedJob {
     pub(crate) result: Result<Box<TaskResult>, ReconcileError>,
 }
 
-/// The result of the [`Task`] at the same position.
+/// The result of a [`Task`]. The variants are in the same order as the variants of `Task`.
 #[derive(Debug)]
 pub(crate) enum TaskResult {
     Shared(Option<Head>),
@@ -108,25 +117,26 @@ pub(crate) enum TaskResult {
     Advanced(WalkStep),
 }
 
-/// A follower's way through the state of the leader.
+/// A comparison or a repair in progress. Both go through the leader's state in many short jobs.
 #[derive(Debug)]
 pub(crate) enum Walk {
     Comparison(Box<Comparison>),
     Repair(Box<Repair>),
 }
 
-/// How a walk continues.
+/// The result of one job of a comparison or repair.
 #[derive(Debug)]
 pub(crate) enum WalkStep {
-    /// It has more to do.
+    /// More local work remains, so another job must follow.
     Busy(Walk),
-    /// It needs the answer to this.
+    /// The follower must send this question to the leader, and continue with the answer.
     Ask(Walk, CopyQuestion),
-    /// These records have other values. There may be none.
+    /// The comparison has ended. The listed records differ from the leader's; the list may be empty.
     Compared(Vec<DifferentRecord>, Tolerated),
-    /// This checkpoint gives the store the state of the leader.
+    /// The repair has built this checkpoint. Writing it gives the store the leader's state.
     Patched(Checkpoint),
-    /// These changes give the worker the objects of the leader's partial checkpoint.
+    /// The repair from a partial checkpoint has ended. These changes give the worker the leader's
+    /// objects.
     PatchedPartly(NamedChanges),
 }
 
@@ -135,7 +145,7 @@ impl Job {
         Self { index, task: Box::new(task) }
     }
 
-    /// Does the work. It changes at most drafts.
+    /// Runs the job. The stored checkpoint stays unchanged: a job writes at most to the store's drafts.
     #[must_use]
     pub fn run(self, store: &Store) -> FinishedJob {
         FinishedJob { index: self.index, result: self.task.run(self.index, store).map(Box::new) }

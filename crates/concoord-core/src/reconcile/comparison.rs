@@ -1,14 +1,16 @@
 //! Finds the records of hosted classes whose values differ from the leader's, at the same checkpoint.
 //!
-//! Equal values may have different pickles. Such records are *tolerated*: the follower remembers by how
-//! much each of them shifts the summary of its table. For each table:
+//! Equal values may have different pickles, and so different checksums. Such records are *tolerated*.
+//! The follower remembers the *offset* of each: how much the record makes the table's summary (the sums
+//! over its records) differ from the leader's summary. Each table is compared in up to three steps:
 //!
-//! 1. If the tolerated records explain the whole offset between the summaries, the table is equal. This
-//!    is the usual case, and reads no record.
-//! 2. Otherwise the keys that were written since the last comparison are searched. Where the checksums
-//!    differ, the outlines decide.
-//! 3. If that finds no difference and leaves a part of the offset unexplained, the whole table is
-//!    searched.
+//! 1. If the offsets of the tolerated records add up to the whole difference between the summaries, the
+//!    table is equal. This is the usual case, and reads no record.
+//! 2. Otherwise the follower checks the keys that were written since the last comparison. Where the
+//!    checksums differ, it compares the *outlines*: hashes of the values that don't depend on the
+//!    pickling.
+//! 3. If step 2 finds no different value, but the summaries still differ by more than the tolerated
+//!    records explain, the follower searches the whole table.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -21,22 +23,24 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{CopyAnswer, CopyQuestion, OutlinedRecord, Walk, WalkStep, WrittenKeys};
 
-/// The search of a table ends once it has found so many objects, or so many records of any kind.
+/// The search of a table ends once it has found `NAMED_MAX` different objects, or `DIFFERENT_MAX`
+/// different records of any kind.
 const NAMED_MAX: usize = 3;
 const DIFFERENT_MAX: usize = 10_000;
 
-/// So many tolerated records of a table are remembered, at about 40 bytes each.
+/// At most this many tolerated records are remembered for each table. Each takes about 40 bytes.
 const TOLERATED_MAX: usize = 1 << 20;
 
-/// The offsets of the tolerated records of each table, by the hashes of their keys.
+/// For records whose value equals the leader's but whose pickle differs: how much each changes its
+/// table's summary. The map's keys are the table and the hash of the record's key.
 #[derive(Debug, Default)]
 pub(crate) struct Tolerated(BTreeMap<String, BTreeMap<u64, Offset>>);
 
-/// A record whose value is not the leader's.
+/// A record whose value differs from the leader's value.
 #[derive(Debug)]
 pub(crate) struct DifferentRecord {
     pub(crate) class: String,
-    /// The object that it belongs to, if its key tells that.
+    /// The name of the object to which the record belongs; `None` if the record's key names no object.
     pub name: Option<String>,
     pub(crate) attributes: Vec<String>,
 }
@@ -57,15 +61,16 @@ pub(crate) struct Comparison {
 struct TableComparison {
     search: Search,
     is_whole: bool,
-    /// The keys whose checksums differ, and whose outlines have yet to arrive.
+    /// The keys whose checksums differ from the leader's. The follower still needs the leader's hashes
+    /// of their values to decide whether the values differ.
     doubtful: VecDeque<Bytes>,
-    /// The different records that belong to an object.
+    /// One entry for each object that was found to differ.
     named: Vec<DifferentRecord>,
     different_count: usize,
 }
 
 impl Comparison {
-    /// Starts to compare these tables.
+    /// Starts to compare `tables` in this replica's view `own` with the leader's tables.
     pub(crate) fn new(
         own: View,
         leader: Summaries,
@@ -149,7 +154,8 @@ impl Comparison {
         }
     }
 
-    /// Whether only the tolerated records make the summaries of that table differ.
+    /// Whether the tolerated records (equal values with different pickles) account for the whole
+    /// difference between this replica's summary of `table` and the leader's.
     fn is_explained(&self, table: &str) -> bool {
         let leader = self.leader.0.get(table).copied().unwrap_or_default();
         let tolerated = self.tolerated.0.get(table).into_iter().flat_map(BTreeMap::values);
@@ -200,7 +206,7 @@ impl TableComparison {
     }
 }
 
-/// The records with one key, here and at the leader.
+/// This replica's record and the leader's record for the same key.
 struct Pair {
     key: Bytes,
     own: Option<OutlinedRecord>,
@@ -209,13 +215,15 @@ struct Pair {
 
 impl Pair {
     fn is_equal(&self) -> bool {
-        // Each replica has its own list of the types in a table.
+        // Each replica keeps its own list of the types in a table, so this record may differ.
         if self.key == TYPES_KEY {
             return true;
         }
         let (Some(own), Some(theirs)) = (&self.own, &self.theirs) else { return false };
         let has_same_version = own.summary.digest == theirs.summary.digest;
-        // The leader may just lack the memory to save the object. Nothing is known of its value.
+        // An empty record at the leader means that the leader could not save the object, perhaps only
+        // for lack of memory. The leader's value is then unknown, so the record does not count as
+        // different.
         let is_placeholder =
             self.key.starts_with(OBJECT_KEY) && theirs.summary.bytes == self.key.len() as u64;
         has_same_version && (is_placeholder || own.outline.is_same(&theirs.outline))

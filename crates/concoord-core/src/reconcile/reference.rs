@@ -6,10 +6,11 @@ use concoord_store::{StoreError, View};
 
 use super::{CopyAnswer, CopyQuestion, OutlinedRecord};
 
-/// An answer has at most so many outlines. Each has a few KiB at most.
+/// An answer has at most this many outlines (hashes of a record's value). Each takes a few KiB at most.
 const OUTLINES_MAX: usize = 256;
 
-/// The state of the leader at a checkpoint. It must get each question once, and in order.
+/// The leader's state at a checkpoint, as one follower reads it. The follower's questions must be
+/// passed to it in order, and each only once.
 #[derive(Debug)]
 pub(crate) struct Reference {
     state: Bytes,

@@ -1,6 +1,6 @@
-//! Collects the checkpoint that gives a follower the state of the leader: first the records that
-//! differ, in all tables, and then the part of the state that is no record. A partial checkpoint has
-//! no such part.
+//! Builds the checkpoint that gives a follower the leader's state. The follower first fetches the
+//! records that differ, in all tables. It then fetches the state that is stored outside of the records,
+//! unless the leader's checkpoint is partial and so has only records.
 
 use concoord_store::reconcile::{Patch, Patching, ReconcileError};
 use concoord_store::{Checkpoint, Store, Summaries, View};
@@ -10,14 +10,16 @@ use super::{CopyAnswer, CopyQuestion, Walk, WalkStep};
 #[derive(Debug)]
 pub(crate) struct Repair {
     patch: Patch,
-    /// It gets its tables and changes when the patch has ended, and its state last.
+    /// The checkpoint being built. Its tables and changes are set once `patch` has fetched all
+    /// different records, and its state is set last.
     checkpoint: Checkpoint,
     state: Vec<u8>,
     is_partial: bool,
 }
 
 impl Repair {
-    /// Starts with the tables of this replica, for the leader's checkpoint with that index and term.
+    /// Starts a repair that turns this replica's tables `own` into the leader's checkpoint at `index`
+    /// and `term`.
     pub(crate) fn new(
         own: View,
         index: u64,

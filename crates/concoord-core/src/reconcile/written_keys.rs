@@ -1,14 +1,17 @@
-//! The keys that checkpoints have written since the last comparison. A difference is probably there.
+//! Remembers the keys that checkpoints have written since the last comparison with the leader. The next
+//! comparison checks these keys first, because a new difference is most likely among them.
 
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes};
 use concoord_store::Changes;
 
-/// Further keys are not kept. If one of them differs, the comparison searches its whole table.
+/// The most bytes of keys that are remembered. If the record of a further key differs, the comparison
+/// must search the whole table.
 const BYTES_MAX: usize = 8 << 20;
 
-/// Most comparisons need none of the keys. So they are only appended, each after its length.
+/// The written keys of each table. Most comparisons need none of them, so they are stored cheaply:
+/// appended to one buffer, each preceded by its length.
 #[derive(Debug, Default)]
 pub(crate) struct WrittenKeys {
     tables: BTreeMap<String, Vec<u8>>,
@@ -29,7 +32,7 @@ impl WrittenKeys {
         }
     }
 
-    /// Takes the keys of a table, in order.
+    /// Removes and returns the keys of a table, sorted and without duplicates.
     pub(super) fn take(&mut self, table: &str) -> Vec<Bytes> {
         let mut packed = Bytes::from(self.tables.remove(table).unwrap_or_default());
         let mut keys = Vec::new();
