@@ -1,15 +1,17 @@
 //! The health of this replica: whether it can answer calls, and whether it should lead.
 //!
-//! A replica whose disk or worker lags makes every call slow if it leads. So it reports the problem
-//! to the others, and transfers leadership to a better one.
+//! A replica whose disk or worker lags makes every call slow if it leads. So such a replica reports its
+//! problem to the others, and transfers leadership to a healthier voter.
 //!
 //! The replica owns three components from this folder:
 //!
 //! - [`Health`] finds the problems of this replica. `fitness` compares its host with the others, and
 //!   `surroundings` watches its links and its clock. [`worker_lag`] has the thresholds for a slow worker.
-//! - [`Verdicts`] decides about units that hang or crash the worker.
-//! - [`Copies`] compares the hosted objects between replicas, and repairs a follower whose objects or
-//!   whose worker are of no use. `divergence_check` describes how it compares their answers.
+//! - [`Verdicts`] agrees with the other replicas on whether to skip user code that hangs or crashes the
+//!   worker.
+//! - [`Copies`] compares the hosted objects between replicas. It *repairs* a follower, that is, gives
+//!   it the leader's state, if the follower's objects differ or its worker can't keep up.
+//!   `divergence_check` describes how the answers of the objects are compared.
 
 mod copies;
 mod divergence;
@@ -48,19 +50,24 @@ use crate::replica::worker_lag::{self, Pressure, WorkerLag};
 /// How often a replica reports a problem. A leader then also tries to transfer leadership.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How often the log repeats that a host is unfit. That may last for days.
+/// How often the replica logs again that its host is slower than the others. Such a fault may last for
+/// days.
 const UNFIT_LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-/// How long a worker that has failed alone is reported. Its repair takes only seconds.
+/// How long the status still reports a worker that has failed only on this replica. The repair takes
+/// only seconds, so an operator would otherwise miss the failure.
 const FAILURE_MEMORY: Duration = Duration::from_hours(24);
 
-/// The time limit of a checkpoint, as a multiple of the limit of a write to the log.
+/// The store may take this many times as long for a checkpoint as the disk may take for a write to the
+/// log.
 const STORE_FACTOR: u32 = 10;
 
-/// The bytes of the steps and entries that may wait at a follower until it is repaired.
+/// The most bytes of steps and entries that may wait for a follower's worker. Beyond this limit, the
+/// follower accepts no more entries.
 const FOLLOWER_BACKLOG_BYTES_MAX: usize = 3 * UNFINISHED_BYTES_MAX;
 
-/// The same while it waits for the entry at which its repair begins.
+/// The higher limit for waiting steps and entries while a follower waits for the entry at which its
+/// repair begins. The follower must accept all earlier entries to get that entry.
 const BACKLOG_BEFORE_REPAIR_BYTES_MAX: usize = 8 * UNFINISHED_BYTES_MAX;
 
 #[derive(Default)]
@@ -70,7 +77,8 @@ pub(crate) struct Health {
     unpersisted: Backlog,
     /// The checkpoint that the store is writing, if calls wait for it.
     unstored: Backlog,
-    /// Until when a snapshot counts as too large for the disk. The leader sends it again.
+    /// Until this time, the replica reports that a snapshot was too large for its disk. The leader
+    /// sends the snapshot again meanwhile.
     lacks_space_until: Duration,
     /// Only at the leader: uncommitted entries.
     uncommitted: Backlog,
@@ -78,22 +86,25 @@ pub(crate) struct Health {
     missing_worker: Option<MissingWorker>,
     fitness: Fitness,
     surroundings: Surroundings,
-    /// What the disk has no space for.
+    /// Which kinds of calls this replica's disk has no space for.
     disk_needs: OwnNeeds,
-    /// The members that get a health report in the next turn. Only a turn knows the time.
+    /// The members that get a health report in the next turn. A report contains the current time, which
+    /// is known only during a turn.
     health_reports_due: Vec<ReplicaId>,
     rate: CallRate,
     reported: ReportedProblems,
-    /// Whether [`Action::Serving`] was returned.
+    /// Whether the server was already told, by [`Action::Serving`], that this replica is ready.
     has_reported_serving: bool,
-    /// Whether a new worker is loading the code of a snapshot. That may fail.
+    /// Whether a new worker is still loading the code of a snapshot. The loading may fail, so the
+    /// replica does not announce yet that it serves.
     is_loading_code: bool,
 }
 
-/// No worker can be started.
+/// Why no worker can be started.
 struct MissingWorker {
     reason: ExternalError,
-    /// Whether only another state helps: no worker can reach the present one.
+    /// Whether no worker can recreate this replica's present state, so that only another replica's
+    /// state helps.
     is_unrecoverable: bool,
 }
 
@@ -103,24 +114,25 @@ struct ProblemReport {
     kind: HealthProblem,
     at: Duration,
     as_leader: bool,
-    /// The end of the log at that time.
+    /// The last index of the log when the problem was reported.
     last_index: u64,
-    /// When it was last logged.
+    /// When the problem was last written to the replica's log output.
     logged_at: Duration,
 }
 
-/// A leader should transfer leadership because of a problem.
+/// The decision that this leader should transfer leadership because of a problem.
 pub(crate) struct Resignation {
     pub(crate) problem: Problem,
-    /// The successor must have the log up to here: its end at this leader's previous report, or 0. Each
-    /// attempt pauses the calls.
+    /// The successor must have the log up to this index: the last index at this leader's previous
+    /// report of the problem, or 0. Each attempt to transfer pauses the calls, so it is not repeated
+    /// for a follower that lags.
     pub(crate) needed_index: u64,
 }
 
 /// Measures how long the first unfinished item of a queue has been the first.
 #[derive(Default)]
 struct Backlog {
-    /// The number of that item; `None` if the queue is empty.
+    /// The number of the first unfinished item; `None` if the queue is empty.
     first: Option<u64>,
     since: Duration,
 }
@@ -133,7 +145,8 @@ impl Backlog {
         }
     }
 
-    /// The process was paused until now: measures all times from now on.
+    /// Restarts the measurement after this process was paused, so that the pause does not count as a
+    /// delay.
     const fn reset(&mut self, now: Duration) {
         self.since = now;
     }
@@ -161,17 +174,19 @@ impl CallRate {
     }
 }
 
-/// What must follow from a check of the health.
+/// What the replica must do about a step that hangs or crashes workers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RecoveryAction {
-    /// This leader must propose this verdict on a step.
+    /// This leader must propose this verdict, which says whether the step is kept, skipped or retried.
     Propose(Box<Command>),
-    /// The same for a skip, although a silent member may have answered this step.
+    /// This leader must propose to skip the step, and report that a silent member may already have
+    /// answered it.
     ProposeDuringSilence(Box<Command>, NamedStep),
 }
 
 impl Health {
-    /// Measures all delays. `oldest_read` is the first unfinished read in the worker.
+    /// Measures the delays of the disk, of commits and of the worker, and the rate of calls.
+    /// `oldest_read` is the first unfinished read in the worker.
     pub(crate) fn measure(&mut self, oldest_read: Option<u64>, facts: Facts<'_>) {
         let now = facts.now();
         let consensus = facts.consensus;
@@ -201,12 +216,14 @@ impl Health {
     }
 
     fn disk_state(&self, now: Duration) -> DiskState {
-        // Replicas store the same changes at different times. To avoid a needless handover, judge this disk
-        // without unstored changes, and the others with them.
+        // Replicas store the same changes at different times. To avoid a needless transfer of
+        // leadership, judge this disk's space without the changes that the store has yet to write. The
+        // reports of the other disks include such changes.
         DiskState { writing: self.unpersisted.age(now), needs: self.disk_needs.measured }
     }
 
-    /// The disk has confirmed a write, and the consensus knows that.
+    /// Records the duration of a write that the disk has confirmed. Call this after passing the
+    /// confirmation to `Consensus`.
     pub(crate) fn handle_persisted(&mut self, facts: Facts<'_>) {
         self.fitness.add_write(self.unpersisted.age(facts.now()), facts.now());
         self.unpersisted.update(facts.consensus.oldest_unpersisted(), facts.now());
@@ -216,7 +233,7 @@ impl Health {
         self.fitness.add_report(report);
     }
 
-    /// Call it in each turn.
+    /// Measures how long the replica waits for the worker's steps. Call this in each turn.
     pub(crate) fn watch_steps(&mut self, facts: Facts<'_>) {
         self.fitness.watch_steps(&self.lag, facts);
     }
@@ -229,7 +246,7 @@ impl Health {
         self.health_reports_due.push(to);
     }
 
-    /// Tells the members that are due how this host is doing.
+    /// Sends a health report to each member for which one is due.
     pub(crate) fn send_health_reports(
         &mut self,
         copies: &Copies,
@@ -269,7 +286,8 @@ impl Health {
         let age = copies.worker_repaired_at().map(|at| facts.now() - at);
         let failed = age.filter(|age| *age < FAILURE_MEMORY).map(HostFault::FailedWorker);
         let mut unfit = self.fitness.fault().cloned();
-        // Equal disks pass this mark to and fro with their checkpoints, so it must not move the role.
+        // Report a nearly full disk, but don't transfer leadership for it. Equally full disks cross
+        // this threshold back and forth with each checkpoint, at different times.
         if self.disk_needs.measured == Refusing::Additions && fitness::has_disk_with_room(facts) {
             unfit.get_or_insert(HostFault::FullDisk);
         }
@@ -282,14 +300,16 @@ impl Health {
         }
     }
 
-    /// Returns how this replica should take part in an election.
+    /// Returns how this replica should take part in an election: whether it lets healthier voters go
+    /// first, and how much extra time slow disks need.
     pub(crate) fn candidacy(&self, facts: Facts<'_>) -> Candidacy {
         let own = self.fitness.write_time(self.disk_state(facts.now())).unwrap_or_default();
         let heard = facts.view().voters().filter_map(|voter| facts.health_reports.of(voter.id));
         let mut write_times: Vec<_> =
             heard.map(|heard| heard.report.write_time.unwrap_or_default()).collect();
         write_times.sort_unstable();
-        // A candidate needs its own disk, and the fastest others that make a quorum with it.
+        // To win an election, a candidate must wait for its own disk, and for the disks of the fastest
+        // other voters that complete a quorum.
         let needed = write_times.into_iter().take(facts.view().voters().count() / 2);
         let write_time = needed.fold(own, Duration::max);
         Candidacy {
@@ -298,7 +318,8 @@ impl Health {
         }
     }
 
-    /// Whether another follower should rather be elected if the leader fails.
+    /// Whether this replica has a problem and another follower is healthier. That follower should win
+    /// the election if the leader fails.
     fn has_fitter_follower(&self, facts: Facts<'_>) -> bool {
         let Some(ProblemReport { kind, .. }) = self.last_report else { return false };
         facts.other_voters_with_objects().any(|id| {
@@ -316,7 +337,8 @@ impl Health {
         self.unstored.update(stalled_at, now);
     }
 
-    /// The process was paused until now, and maybe its worker too: measures all times from now on.
+    /// Restarts the measurements after this process was paused, so that the pause does not count as a
+    /// delay.
     pub(crate) fn reset(&mut self, now: Duration) {
         self.lag.reset(now);
         self.fitness.reset(now);
@@ -348,7 +370,8 @@ impl Health {
 
     /// Returns the worst problem of this replica, if it has one.
     fn problem(&self, copies: &Copies, facts: Facts<'_>) -> Option<Problem> {
-        // A learner shares its copy only while the leader reports that it has no worker.
+        // A leader with a stuck worker keeps reporting that problem, even during its repair. A learner
+        // offers its objects for the repair only while the leader reports that it has no worker.
         let needs_learner = facts.is_serving_leader() && self.is_worker_stuck();
         if !needs_learner && let Some(problem) = copies.problem() {
             return Some(problem);
@@ -381,7 +404,8 @@ impl Health {
         actions: &mut Actions,
     ) -> Option<Resignation> {
         let Some(problem) = self.problem(copies, facts) else {
-            // The others would otherwise avoid this replica for some more seconds.
+            // Announce the end of the problem. The others would otherwise avoid this replica for some
+            // more seconds.
             if self.last_report.take().is_some() {
                 actions.send_to_each(facts.other_members_with_objects(), &PeerMessage::Healthy);
             }
@@ -391,7 +415,8 @@ impl Health {
         let now = facts.now();
         let leads = facts.is_serving_leader() && facts.phase == Phase::Joined;
         let last = self.last_report.filter(|last| last.kind == kind);
-        // A new leader hands over at once.
+        // Repeat a report only at intervals, unless this replica has just become the leader: then it
+        // must try to transfer leadership at once.
         if last.is_some_and(|last| (last.as_leader || !leads) && now < last.at + REPORT_INTERVAL) {
             return None;
         }
@@ -399,7 +424,7 @@ impl Health {
         let is_unfit = matches!(problem, Problem::Unfit(_));
         let logged_at = last.map(|last| last.logged_at);
         let logged_at = logged_at.filter(|at| is_unfit && now < *at + UNFIT_LOG_INTERVAL);
-        // `Copies` tells operators of its own problems.
+        // Don't log a problem that comes from `Copies`, which logs its problems itself.
         if logged_at.is_none() && copies.problem().is_none() {
             let subject = if is_unfit { "this replica: " } else { "" };
             actions.note(Level::WARN, format!("{subject}{problem}"));
@@ -408,17 +433,21 @@ impl Health {
         let last_index = facts.consensus.last_index();
         self.last_report =
             Some(ProblemReport { kind, at: now, as_leader: leads, last_index, logged_at });
-        // Disks that are all slow exceed their limit at different moments.
+        // If all disks are slow, they exceed the time limit at different moments. Another voter then
+        // only seems healthier, so keep the leadership.
         let is_common =
             matches!(problem, Problem::SlowDisk(taken) if are_all_disks_slow(taken, facts));
-        // If each commit needs this disk anyway, a handover would only pause the calls again.
+        // If no quorum exists without this replica, each commit waits for its slow disk anyway. A
+        // transfer of leadership would then only pause the calls.
         let is_needed = matches!(problem, Problem::Unfit(HostFault::SlowDisk(_)))
             && !facts
                 .view()
                 .has_quorum(|id| id != facts.id() && facts.health_reports.of(id).is_some());
-        // A learner would stop sharing its copy if the role moved.
+        // While this leader is repaired from a learner's objects, it must stay the leader. The learner
+        // would otherwise stop offering them.
         let needs_learner = copies.is_repairing() && !copies.is_replacing_state();
-        // `Copies` decides whether a diverged leader stays one.
+        // `NeedsRepair` causes no transfer here, because `Copies` decides whether a diverged leader
+        // keeps leading.
         if leads
             && !is_needed
             && kind != HealthProblem::NeedsRepair
@@ -433,7 +462,7 @@ impl Health {
         }
     }
 
-    /// A member reports a problem.
+    /// Records the problem that the member `id` has reported.
     pub(crate) fn handle_unhealthy(
         &mut self,
         id: ReplicaId,
@@ -446,7 +475,7 @@ impl Health {
         self.reported.record(id, problem, facts.now());
     }
 
-    /// A member reports that its problem has ended.
+    /// Records that the problem of the member `id` has ended.
     pub(crate) fn handle_healthy(&mut self, id: ReplicaId) {
         self.reported.forget(id);
     }
@@ -488,7 +517,7 @@ impl Health {
         let view = facts.view();
         match view.role(me.id) {
             Some(Role::Voter) => {}
-            // It stays a learner, and serves clients as voters do.
+            // This replica is configured as a permanent learner, and serves clients as voters do.
             Some(Role::Learner) if me.learner => {}
             Some(Role::Learner) if me.witness && view.voters_with_objects().count() < 2 => {
                 return Some(NotReady::SpareWitness);
@@ -510,7 +539,8 @@ impl Health {
         if facts.is_established_serving_leader() {
             return None;
         }
-        // The others may not have noticed yet that it has died.
+        // The other members may still name a leader that has died. So wait for an election timeout
+        // before concluding that only this replica is cut off from the leader.
         let has_lost_leader =
             facts.liveness.last_leader_contact() + facts.config.election_timeout < facts.now();
         let is_unheard = self.surroundings.is_unheard(facts.now());
@@ -526,7 +556,8 @@ impl Health {
 
     /// Whether clients should use another replica because of this problem.
     fn stops_service(&self, problem: &Problem, facts: Facts<'_>) -> bool {
-        // If all workers lag, no replica would serve better. Locks and leases must continue here.
+        // If all workers lag, no replica would serve better. This replica then keeps its clients, so
+        // that their locks and leases continue.
         let has_better = || has_healthier_voter(HealthProblem::Slow, &self.reported, facts);
         match problem {
             Problem::SlowWorker(_) => has_better(),
@@ -542,8 +573,9 @@ impl Health {
         }
     }
 
-    /// Whether the commit index does not advance although a majority is reachable: some disks or
-    /// workers are too slow, and their replicas accept no entries.
+    /// Returns a reason for not being ready if the commit index does not advance although a majority is
+    /// reachable. This happens if replicas accept no entries, because their disks or workers are too
+    /// slow.
     fn stuck_log(&self, facts: Facts<'_>) -> Option<NotReady> {
         let first = self.uncommitted.first?;
         let taken = self.uncommitted.age(facts.now());
@@ -551,7 +583,7 @@ impl Health {
             return None;
         }
         let others = facts.view().voters().filter(|voter| voter.id != facts.id());
-        // The entry may be on its way over a slow link.
+        // The log is not stuck if a link is congested: the entry may still be on its way.
         if facts.view().voters().any(|voter| facts.health_reports.is_congested(voter.id)) {
             return None;
         }
@@ -571,7 +603,7 @@ impl Health {
         self.rate.per_second
     }
 
-    /// The worker must restore a snapshot, which replaces all unfinished calls.
+    /// Records that the worker starts to restore a snapshot, which replaces all unfinished calls.
     pub(crate) fn begin_restore(&mut self, now: Duration) {
         self.lag.begin_restore(now);
     }
@@ -588,12 +620,12 @@ impl Health {
             reason.map(|reason| MissingWorker { reason, is_unrecoverable: false });
     }
 
-    /// No worker can be started until this replica gets another state.
+    /// Records that no worker can be started until this replica gets the state of another replica.
     fn set_unrecoverable(&mut self, reason: ExternalError) {
         self.missing_worker = Some(MissingWorker { reason, is_unrecoverable: true });
     }
 
-    /// The migration for a committed upgrade has failed here. This replica must install the
+    /// The migration for a committed upgrade has failed on this replica. This replica must install the
     /// migrated state of a peer, unless a retry succeeds.
     pub(crate) fn handle_failed_migration(&mut self, reason: ExternalError) {
         if !self.lag.is_restoring() {
@@ -606,13 +638,13 @@ impl Health {
         self.missing_worker.is_some()
     }
 
-    /// Whether no worker can reach the present state.
+    /// Whether no worker can recreate this replica's present state, so that the replica needs a repair.
     pub(crate) fn is_worker_stuck(&self) -> bool {
         self.missing_worker.as_ref().is_some_and(|missing| missing.is_unrecoverable)
     }
 
-    /// No worker could load the state that this replica has got. Returns false if it has never served:
-    /// then it is probably set up wrongly, and must stop.
+    /// Records that no worker could load the state that this replica has received. Returns false if the
+    /// replica has never served clients: it is then probably set up wrongly, and must stop.
     pub(crate) fn handle_failed_restore(&mut self, reason: ExternalError) -> bool {
         self.lag.end_restore();
         self.set_unrecoverable(reason);
@@ -620,9 +652,11 @@ impl Health {
         self.has_reported_serving
     }
 
-    /// Workers fail at a step that can't be skipped: its reply may have reached the client.
+    /// Records that workers keep failing at a step that can't be skipped, because its reply may have
+    /// reached the client.
     pub(crate) fn handle_stuck_worker(&mut self) {
-        // If the worker is about to get another state, this does not matter.
+        // Ignore the failure while a snapshot is being restored, because the snapshot replaces the
+        // step.
         if !self.lag.is_restoring() {
             let reason = "each crashes at a call that has run before; a snapshot of another \
                           replica solves this, or a restart with more memory";
@@ -631,21 +665,24 @@ impl Health {
     }
 }
 
-/// Whether the worker has so many calls to run that this replica accepts no more entries.
+/// Whether the calls that wait for the worker take too much memory for this replica to accept more
+/// entries.
 ///
-/// A follower still accepts entries while it waits for the log to skip a call or to remove it:
-/// that entry may come after all others. Its backlog stays bounded, since the leader proposes
-/// calls only while its own worker keeps up.
+/// A follower still accepts entries while it waits for an entry that skips a call or removes the
+/// follower, because that entry may come after all others. The follower's backlog stays bounded, since
+/// the leader proposes calls only while its own worker keeps up.
 ///
-/// A follower has more room than a leader, so that its repair comes first. The comparison for
-/// that may come after all other entries, too. While the leader has an object that it can't save, no repair
-/// spares a worker its steps. Then all replicas keep all steps anyway, and this one takes them, too.
+/// A follower has a higher limit than a leader, so that it is repaired before it has to refuse entries.
+/// Its limit is higher still while it waits for the entry that starts the repair. While the leader has
+/// an object that it can't save, a repair can't free a worker from its steps. All replicas then keep
+/// all steps anyway, so the follower has no limit.
 pub(crate) fn is_worker_full(verdicts: &Verdicts, copies: &Copies, facts: Facts<'_>) -> bool {
     let bytes = facts.machine.steps().bytes() + facts.consensus.unapplied_bytes();
     if facts.is_serving_leader() {
         return bytes > UNFINISHED_BYTES_MAX;
     }
-    // No repair is possible before the entry that raises the version, and no new calls come before it.
+    // Accept all entries until the cluster version is raised. No repair is possible before that entry,
+    // and the leader proposes no new calls before it.
     if facts.awaits_version_raise() {
         return false;
     }
@@ -662,7 +699,8 @@ pub(crate) fn is_worker_full(verdicts: &Verdicts, copies: &Copies, facts: Facts<
     }
 }
 
-/// Returns how much the steps weigh that wait for the worker. The log on disk may be `is_log_growing`.
+/// Classifies how much space the steps take that wait for the worker. `is_log_growing` says whether
+/// their log on disk is approaching its limit.
 pub(crate) const fn pressure(is_log_growing: bool, facts: Facts<'_>) -> Pressure {
     let bytes = facts.machine.steps().bytes();
     if bytes > UNFINISHED_BYTES_MAX / 2 * 3 {
@@ -696,7 +734,8 @@ fn why_no_leader(facts: Facts<'_>) -> NotReady {
     }
 }
 
-/// Returns the leader that other members have, although it and this replica don't both hear each other.
+/// Returns a leader that other members report, if messages between that leader and this replica fail in
+/// at least one direction.
 fn leader_of_others(facts: Facts<'_>) -> Option<Address> {
     let mut leaders = facts.health_reports.iter().filter_map(|(_, heard)| heard.report.leader);
     let is_linked =

@@ -1,4 +1,5 @@
-//! How a replica acts on what `Copies` decides. `health::copies` describes the protocol.
+//! Carries out the actions that `Copies` decides on, to compare and repair the hosted objects.
+//! `health::copies` describes the protocol.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use crate::replica::base::Phase;
 use crate::replica::events::{Action, CodeAction, NamedStep, WorkerAction};
 
 impl Replica {
-    /// Does what is due for the copies, before the next entries are applied.
+    /// Performs all due actions for comparing and repairing the hosted objects. Call this before the
+    /// next entries are applied.
     pub(super) fn advance_copies(&mut self) {
         while self.base.phase().has_joined() {
             let Self { base, actions, snapshots, health, copies, .. } = self;
@@ -57,13 +59,14 @@ impl Replica {
                     self.stop(Err(reason));
                 }
             }
-            // The repair is tried again. A full disk is no reason to leave.
+            // A full disk is no reason to leave the cluster. The repair is tried again later.
             CopyAction::Fail(StoreError::Full(_)) => {}
             CopyAction::Fail(error) => self.handle_store_failure(error),
         }
     }
 
-    /// The worker must not read the tables while they change. So a new one waits without objects.
+    /// Writes the repaired checkpoint to the store. No worker may read the tables while they change, so
+    /// the worker is first replaced by a new worker that has loaded no objects.
     fn write_repair(&mut self, checkpoint: Checkpoint) {
         let machine = &self.base.machine;
         let load = CodeAction::Load(Arc::clone(machine.code()), machine.default_class().into());
@@ -71,7 +74,8 @@ impl Replica {
         self.snapshots.write_repair(checkpoint, &mut self.actions);
     }
 
-    /// Does what an operator has asked for, after a last comparison if that has a use.
+    /// Carries out an operator's request to stop or to change the leader. If a last comparison of the
+    /// objects is useful, the request waits for that comparison.
     pub(super) fn plan(&mut self, plan: PlannedChange) {
         if !self.copies.compare_before(plan, self.base.facts()) {
             self.carry_out(plan);
@@ -92,7 +96,8 @@ impl Replica {
 
     pub(super) fn handle_changed_answer(&mut self, step: NamedStep) {
         let found = FoundDifference::of_call(DifferenceKind::RepeatedAnswer, step);
-        // The answer of a worker that a repair has replaced says nothing about the new state.
+        // Ignore the changed answer if a repair is replacing the state: the answer comes from the old
+        // worker, and says nothing about the new state.
         if self.copies.is_replacing_state() || self.base.phase() != Phase::Joined {
             return;
         }
@@ -104,7 +109,8 @@ impl Replica {
         self.copies.report(found, self.base.facts(), &mut self.actions);
     }
 
-    /// Acts if a step has run here that the log makes all replicas skip. The others have the right state.
+    /// Marks this replica as diverged if it has run a step that the log tells all replicas to skip. The
+    /// replicas that skipped the step have the correct state.
     pub(super) fn check_overruled_skip(&mut self) {
         let Some(SkippedStep { index, method }) = self.base.machine.take_overruled_skip() else {
             return;

@@ -6,17 +6,18 @@
 //!
 //! | lag | threshold | action | decided in |
 //! | --- | --- | --- | --- |
-//! | 0.2 s | [`BEHIND`] | The worker is *behind*. Its load is no reference for other workers. If most workers are behind, the leader admits calls at their pace | `fitness`, `majority_pace` |
-//! | 2 s | [`FAULT`] | The host has a fault. The replica hands the leader's role over, campaigns last, and gets no delegated reads | `fitness` |
+//! | 0.2 s | [`BEHIND`] | The worker is *behind*. Other replicas don't compare their load with its load. If most workers are behind, the leader admits calls at their pace | `fitness`, `majority_pace` |
+//! | 2 s | [`FAULT`] | The host has a fault. The replica transfers leadership, starts elections later than the others, and gets no delegated reads | `fitness` |
 //! | 3 s | [`NOT_READY`] | The replica sends its clients away, if another voter has no problem | `health` |
-//! | 3 s behind without progress | [`STALLED`] | The leader no longer keeps the pace of this worker | `majority_pace` |
-//! | 10 s, or less under pressure | [`Pressure::repair_lag`] | A follower takes the leader's state. The lag of a compared entry counts, so a worker that catches up is left alone | `copies::follower` |
+//! | 3 s behind without progress | [`STALLED`] | The leader no longer slows calls down for this worker | `majority_pace` |
+//! | 10 s, or less if the waiting steps take much space | [`Pressure::repair_lag`] | A follower is *repaired*: it takes the leader's state. What counts is the lag of an entry at which the replicas compare their objects, so a worker that catches up is left alone | `copies::follower` |
 //!
-//! Only this worker runs the reads of this replica. So the time of reads is *excused*: it counts only for a
-//! repair, which must bound the memory whatever the cause is.
+//! The reads of this replica run only in this worker, and not in the other workers. So the time spent
+//! on reads is *excused*: it is subtracted from the lag. Only the decision about a repair uses the full
+//! lag, because a repair must limit the memory of the waiting steps, whatever delays them.
 //!
-//! A comparison with other workers can't show that all of them hang, or that the only one does. So the worker
-//! also has a plain timeout: see [`WorkerLag::overdue_for`].
+//! A comparison with other workers can't detect that all workers hang, or that the only worker hangs.
+//! So the worker also has a plain timeout: see [`WorkerLag::overdue_for`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,29 +26,33 @@ use concoord_protocol::call::CallId;
 
 use crate::replica::base::Facts;
 
-/// A smaller lag is normal, since the health reports of the other voters arrive at intervals.
+/// From this lag on, a worker counts as behind. A smaller lag is normal, since the health reports of
+/// the other voters arrive only at intervals.
 pub(crate) const BEHIND: Duration = Duration::from_millis(200);
 
-/// With this lag, the host has a fault. The same holds for the lag of its log.
+/// If the worker or the log of a replica lags by this much, the replica's host has a fault.
 pub(crate) const FAULT: Duration = Duration::from_secs(2);
 
-/// With this lag of its worker or its log, a replica is not ready. With a smaller lag, its clients wait.
+/// If the worker or the log of a replica lags by this much, the replica is not ready, and its clients
+/// move to another replica. With a smaller lag, the clients stay and wait.
 pub(crate) const NOT_READY: Duration = Duration::from_secs(3);
 
 /// A worker has stalled if it has been behind for this time, and has finished no step meanwhile.
 pub(crate) const STALLED: Duration = Duration::from_secs(3);
 
-/// How much memory and disk space the steps take that wait for the worker.
+/// How much memory and disk space is taken by the steps that wait for the worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Pressure {
     Low,
     High,
-    /// The steps take more than a leader allows itself. The replica will soon have to refuse entries.
+    /// The waiting steps take more memory than a leader would accept. The replica will soon have to
+    /// refuse entries.
     Critical,
 }
 
 impl Pressure {
-    /// Returns the lag of a compared entry at which a follower is repaired.
+    /// Returns how far a follower's worker may lag at a comparison's entry before the follower is
+    /// repaired.
     pub(crate) const fn repair_lag(self) -> Duration {
         match self {
             Self::Low => Duration::from_secs(10),
@@ -60,22 +65,25 @@ impl Pressure {
 /// The lag of the worker of this replica, as of the last tick.
 #[derive(Default)]
 pub(crate) struct WorkerLag {
-    /// Its targets are the entries that the workers of other voters have finished.
+    /// Measures how long this worker takes to reach the entries that the workers of other voters have
+    /// finished.
     entries: LagTimer,
-    /// Its targets are the numbers of the steps and reads that this worker has received.
+    /// Measures how long this worker takes to answer the steps and reads that it has received.
     received: LagTimer,
     /// While the worker restores a snapshot: since when the worker has had unfinished work.
     restoring_since: Option<Duration>,
     /// The read that the worker is running.
     reading: Option<CallId>,
-    /// The part of the lag that reads explain. A read adds its time twice, so that the worker can catch up.
+    /// The part of the lag that is caused by reads. A read adds twice its duration, which leaves the
+    /// worker time to catch up afterwards.
     excused: Duration,
     measured_at: Duration,
 }
 
 /// Measurements.
 impl WorkerLag {
-    /// Call it at each tick. `oldest_read` is the number of the first unfinished read in the worker.
+    /// Updates the lag. Call this at each tick. `oldest_read` is the number of the first unfinished
+    /// read in the worker.
     pub(crate) fn measure(&mut self, oldest_read: Option<u64>, facts: Facts<'_>) {
         let now = facts.now();
         let passed = now.saturating_sub(self.measured_at);
@@ -103,7 +111,7 @@ impl WorkerLag {
         self.reading = read;
     }
 
-    /// The worker must restore a snapshot, which replaces all unfinished steps.
+    /// Records that the worker starts to restore a snapshot, which replaces all unfinished steps.
     pub(crate) fn begin_restore(&mut self, now: Duration) {
         self.restoring_since = self.busy_since().or(Some(now));
         self.received = LagTimer::default();
@@ -113,7 +121,8 @@ impl WorkerLag {
         self.restoring_since = None;
     }
 
-    /// The process was paused until now, and maybe its worker too: measures all times from now on.
+    /// Restarts all measurements after this process was paused, so that the pause does not count as
+    /// lag.
     pub(crate) fn reset(&mut self, now: Duration) {
         let restoring_since = self.restoring_since.map(|_| now);
         *self =
@@ -123,7 +132,7 @@ impl WorkerLag {
 
 /// Results.
 impl WorkerLag {
-    /// Returns the lag of the worker, without the excused time of reads.
+    /// Returns the lag of the worker, minus the time that the worker has spent on reads.
     pub(crate) fn time(&self) -> Duration {
         self.entries.lag(self.measured_at).saturating_sub(self.excused)
     }
@@ -139,8 +148,8 @@ impl WorkerLag {
     }
 
     /// Returns how long the oldest step, read or restore has waited for the worker, if that exceeds
-    /// `worker_timeout`. The replica then acts as it does at [`NOT_READY`]. The timeout is four times
-    /// `--apply-timeout`, which leaves time to find and skip a call that hangs.
+    /// `worker_timeout`. The replica then reacts as it does to a lag of [`NOT_READY`]. The timeout is
+    /// four times `--apply-timeout`, which leaves time to find and skip a call that hangs.
     pub(crate) fn overdue_for(&self, facts: Facts<'_>) -> Option<Duration> {
         let waited = facts.now().saturating_sub(self.busy_since()?);
         if waited > facts.config.worker_timeout { Some(waited) } else { None }
@@ -160,7 +169,8 @@ impl WorkerLag {
     }
 }
 
-/// Returns the last entry that the worker of any other voter has finished, by the health reports.
+/// Returns the highest entry that the worker of any other voter has finished, according to the health
+/// reports.
 pub(crate) fn finished_elsewhere(facts: Facts<'_>) -> u64 {
     let voters = facts.view().voters_with_objects();
     let workers = voters.filter_map(|voter| facts.health_reports.of(voter.id)?.report.worker);
@@ -180,12 +190,12 @@ struct Target {
 }
 
 impl LagTimer {
-    /// Bounds the memory if the position does not advance at all.
+    /// The most targets that are kept. This limits the memory if the position does not advance at all.
     const TARGETS_MAX: usize = 10_000;
 
-    /// The position is now `reached`, and should be `target`.
+    /// Records that the position is now `reached`, and should reach `target`.
     pub(crate) fn update(&mut self, reached: u64, target: u64, now: Duration) {
-        // The target falls if the replica that has set it is gone.
+        // Also drop higher targets: `target` decreases if the replica that reported them is gone.
         if reached >= target {
             return self.targets.clear();
         }
@@ -201,7 +211,8 @@ impl LagTimer {
         self.since().map_or(Duration::ZERO, |since| now.saturating_sub(since))
     }
 
-    /// Returns the age of the first target that includes that position.
+    /// Returns how long ago a target first reached or passed `position`; zero if no pending target
+    /// does.
     fn lag_of(&self, position: u64, now: Duration) -> Duration {
         let first = self.targets.partition_point(|target| target.position < position);
         // A full list takes no further targets, so its last target stands for all later ones.

@@ -1,47 +1,54 @@
-//! Keeps the copies of the hosted objects equal.
+//! Keeps the copies of the hosted objects equal. A *copy* is the state of all hosted objects at one
+//! replica. A *repair* replaces a follower's copy with the leader's.
 //!
 //! # Problem
 //!
-//! A method that is not deterministic makes the copies differ, and often no result shows that. A worker
-//! may also fall far behind, or be unable to run a call that another one has run. None of this says
-//! anything about the replica's log. So it must cost no vote.
+//! A method that is not deterministic makes the copies differ, and often no result of a call shows the
+//! difference. A worker may also fall far behind, or be unable to run a call that another worker has
+//! run. In all these cases, the replica's log is still correct. So the replica must remain a voter.
 //!
 //! # Steps
 //!
 //! ```text
 //!  log ──── Compare ─────────▶ all: a checkpoint that no store merges with the next one
-//!  leader ─ Shared ──────────▶ follower     the summaries of its tables there
-//!  leader ◀─ Question, Answer ▶ follower    hashes, outlines, records: see `crate::reconcile`
+//!  leader ─ Shared ──────────▶ follower     sums over the records of each table
+//!  leader ◀─ Question, Answer ▶ follower    hashes and records: see `crate::reconcile`
 //!  leader ◀─ End ───────────── follower
 //! ```
 //!
-//! 1. The leader proposes [`Command::Compare`] at intervals, while there are new steps. It then *shares* this
-//!    checkpoint: it keeps a view of its store there for a while, and answers questions about the view
+//! 1. The leader proposes [`Command::Compare`] at intervals, while there are new steps. Each replica
+//!    makes a checkpoint at that entry. The leader *shares* its checkpoint: it keeps a view of its
+//!    store at that index for a while, and answers the followers' questions about the view
 //!    (`shared_checkpoints`).
 //! 2. Each follower compares its own store at that checkpoint with the leader's (`reconciliation`). Between such
 //!    comparisons, `divergence` compares the answers four times a second.
-//! 3. A follower *needs a repair* if its copy has diverged, if its worker is far behind the leader's, or
-//!    if no worker can reach its state. It proposes a comparison itself, and applies no entry after
-//!    that one. It goes on storing and confirming the log.
-//! 4. It fetches the records that differ from those of its own last checkpoint. It ends its worker, and
-//!    writes these records with the leader's state as one checkpoint.
-//! 5. It loads this state as it would load a snapshot, and applies the entries that have waited.
+//! 3. A follower *needs a repair* if its copy has diverged, if its worker is far behind the leader's,
+//!    or if no worker can recreate its state. The follower then proposes a comparison itself, and
+//!    applies no entry after the comparison's entry. It goes on storing and confirming the log.
+//! 4. The follower fetches the leader's records that differ from the records in its own last
+//!    checkpoint. It ends its worker, and writes the fetched records and the rest of the leader's state
+//!    as one checkpoint.
+//! 5. The follower loads this checkpoint as it would load a snapshot, and applies the entries that have
+//!    waited.
 //!
 //! An object that can't be pickled makes every checkpoint fail. The replicas then compare a
-//! [`PartialCheckpoint`] in memory, and step 4 passes the records to the running worker, since only that
-//! has the object. This repairs all other objects, but not the stored replies and events. So the follower
-//! counts as diverged until the next complete repair. The journal keeps the records for later workers.
+//! [`PartialCheckpoint`] in memory. Step 4 *patches* the running worker with the fetched records
+//! instead of ending it, since only that worker has the unsaved object. A patch repairs all other
+//! objects, but not the stored replies and events. So the follower counts as diverged until the next
+//! complete repair. The journal keeps the fetched records for later workers.
 //!
 //! # Invariants
 //!
 //! - Nothing here changes the members or the log.
 //! - The leader's copy wins, since clients have its answers. A leader that knows that it has diverged
-//!   shares nothing. It hands over to a voter without a problem, or else to a patched one. If there is
-//!   none, its copy counts. A learner stands in if no voter has a worker (`source`).
+//!   shares no checkpoint. It transfers leadership to a voter without a problem, or else to a patched
+//!   voter. If there is no such voter, the leader's copy wins after all. If no voter has a worker, a
+//!   learner's copy is used (`source`).
 //! - A follower that has diverged, or is being repaired, serves no client.
-//! - A repair replaces the state at an index by another state at the same index. So the follower keeps
-//!   knowing which steps it has run until the leader has run or skipped them, too.
-//! - A complete repair takes effect whole or not at all. Until its checkpoint is written, it can be given up.
+//! - A repair replaces the state at an index by the leader's state at the same index. So the follower
+//!   never forgets that it has run a step before the leader has run or skipped that step too.
+//! - A complete repair takes effect entirely or not at all. The follower can abandon it until the
+//!   checkpoint is written.
 //!
 //! # Failures
 //!
@@ -49,10 +56,10 @@
 //! - A message is lost: the follower repeats its request or its question.
 //! - The leader's checkpoint crashes its worker: the leader shares nothing. The follower tries again, at
 //!   growing intervals.
-//! - The leader's store is damaged: it finds that before it has sent all of the table, and copies the
-//!   state of the others. The follower has written nothing.
-//! - The log grows by more than a follower may keep in memory before its repair ends: only then does it
-//!   stop taking entries.
+//! - The leader's store is damaged: the leader detects the damage before it has sent the whole table,
+//!   and copies the state of the others. The follower has written nothing.
+//! - The log grows by more than a follower may keep in memory before its repair ends: only in this case
+//!   does the follower stop accepting entries.
 //!
 //! `docs/internals/divergence.md` has the limits.
 
@@ -100,38 +107,40 @@ pub(crate) struct Copies {
     has_stopped_serving: bool,
 }
 
-/// What the replica must do for its copy.
+/// An action that `Copies` asks the replica to perform.
 #[derive(Debug)]
 pub(crate) enum CopyAction {
-    /// Propose this, before all calls.
+    /// Propose this command, ahead of all waiting calls.
     Propose(Command),
     /// Disconnect all clients.
     StopServing,
-    /// Transfer the leadership: another copy is more likely to be the one that clients have seen.
+    /// Transfer leadership, because another voter's objects are more likely to match the answers that
+    /// clients have seen.
     HandOver,
-    /// Do what has waited for the last comparison.
+    /// Carry out the planned stop or change of the leader, which has waited for a last comparison.
     CarryOut(PlannedChange),
-    /// End the worker, and write this checkpoint in place of all that wait.
+    /// End the worker, and write this repaired checkpoint instead of all checkpoints that wait for the
+    /// store.
     Write(Checkpoint),
-    /// Pass these changes to the worker.
+    /// Pass these records of the leader to the running worker, to replace its own.
     Patch(NamedChanges),
-    /// Continue with this state, which the store has.
+    /// Load this repaired state, which the store has written.
     Load(Snapshot),
     /// The store of this replica has failed.
     Fail(StoreError),
 }
 
-/// What the other components know of the worker and the store.
+/// The state of this replica's worker and store, which other components collect for `Copies`.
 #[derive(Clone, Copy)]
 pub(crate) struct LocalStatus<'a> {
     pub(crate) reported: &'a ReportedProblems,
     pub(crate) lag: &'a WorkerLag,
     pub(crate) pressure: Pressure,
-    /// Whether no worker can reach the present state.
+    /// Whether no worker can recreate this replica's present state.
     pub(crate) is_worker_stuck: bool,
     /// The index of the checkpoint in the store.
     pub(crate) stored_index: Option<u64>,
-    /// The index of the first checkpoint that is under way.
+    /// The index of the oldest checkpoint that has begun and is not stored yet.
     pub(crate) unstored_index: Option<u64>,
     pub(crate) is_disk_nearly_full: bool,
     /// Whether the last checkpoint has failed.
@@ -140,7 +149,7 @@ pub(crate) struct LocalStatus<'a> {
     pub(crate) is_writing: bool,
 }
 
-/// What the rest of the replica asks.
+/// Queries for the rest of the replica.
 impl Copies {
     pub(crate) const fn divergence(&self) -> &Divergence {
         &self.divergence
@@ -158,7 +167,7 @@ impl Copies {
         }
     }
 
-    /// Whether the entries wait for a repair.
+    /// Whether a repair is running. Committed entries are not applied meanwhile.
     pub(crate) fn is_repairing(&self) -> bool {
         self.pace() == Pace::Paused
     }
@@ -168,22 +177,24 @@ impl Copies {
         self.follower.awaits_comparison()
     }
 
-    /// Whether the last checkpoint that a leader has shared was partial.
+    /// Whether the last checkpoint that a leader has shared lacked objects that can't be pickled.
     pub(crate) const fn is_source_partial(&self) -> bool {
         self.follower.is_source_partial()
     }
 
-    /// Whether a repair can no longer be given up.
+    /// Whether the store is writing the repaired checkpoint, so that the repair can no longer be
+    /// abandoned.
     pub(crate) fn is_replacing_state(&self) -> bool {
         self.follower.is_replacing_state()
     }
 
-    /// Returns how the committed entries must be applied.
+    /// Returns whether committed entries must be applied in batches, one by one, or not at all for now.
     pub(crate) fn pace(&self) -> Pace {
         self.follower.pace()
     }
 
-    /// Whether the store must get no checkpoint, since a repair relies on what it has.
+    /// Whether no checkpoint may be written to the store, because a running repair builds on the
+    /// store's present records.
     pub(crate) fn holds_store(&self) -> bool {
         self.follower.holds_store()
     }
@@ -193,7 +204,7 @@ impl Copies {
         self.differences.list()
     }
 
-    /// Returns when this replica was last repaired because no worker could reach its state.
+    /// Returns when this replica was last repaired because no worker could recreate its state.
     pub(crate) const fn worker_repaired_at(&self) -> Option<Duration> {
         self.follower.worker_repaired_at()
     }
@@ -205,7 +216,8 @@ impl Copies {
 
 /// Events.
 impl Copies {
-    /// The entry with that index and term has asked for a comparison.
+    /// Begins a comparison, because the [`Command::Compare`] entry with this index and term was
+    /// applied.
     pub(crate) fn begin(
         &mut self,
         (index, term): (u64, u64),
@@ -218,8 +230,8 @@ impl Copies {
         self.follower.comparison_applied((index, term), facts, actions);
     }
 
-    /// The store has the checkpoint at that index, or it has ended as `partial`. `written` returns the keys
-    /// since the last comparison.
+    /// Continues a comparison once the checkpoint at `index` is stored, or has ended as a `partial`
+    /// checkpoint. `written` returns the keys that were written since the last comparison.
     pub(crate) fn handle_checkpoint(
         &mut self,
         index: u64,
@@ -234,7 +246,7 @@ impl Copies {
         }
     }
 
-    /// A snapshot or a repair has replaced the state.
+    /// Discards what is known about the old state, after a snapshot or a repair has replaced it.
     pub(crate) fn state_replaced(&mut self, index: u64) {
         self.divergence.begin_after(index);
         self.follower.state_replaced();
@@ -245,19 +257,21 @@ impl Copies {
         self.shared.set_members(view);
     }
 
-    /// A stream to or from that peer broke. It may have restarted.
+    /// Stops waiting for a peer after a connection to or from it broke, because the peer may have
+    /// restarted.
     pub(crate) fn peer_lost(&mut self, id: ReplicaId) {
         self.shared.peer_lost(id);
         self.handover.peer_lost(id);
     }
 
-    /// Compares the copies before a planned stop or change of the leader, if there are new steps.
-    /// Returns false if the plan need not wait.
+    /// Delays a planned stop or change of the leader for a last comparison of the copies, if there are
+    /// new steps. Returns false if the change can be carried out at once.
     pub(crate) fn compare_before(&mut self, plan: PlannedChange, facts: Facts<'_>) -> bool {
         self.problem().is_none() && self.handover.plan(plan, facts)
     }
 
-    /// Records a difference that shows that the copy of this replica is not what clients have seen.
+    /// Marks this replica as diverged, because `found` shows that its objects don't match the answers
+    /// that clients have seen. Also reports the difference.
     pub(crate) fn diverge(
         &mut self,
         found: FoundDifference,
@@ -349,7 +363,7 @@ impl Copies {
                 Some(CopyAction::Write(checkpoint))
             }
             StageEnd::PatchedPartly(changes) => {
-                // Each replica has its own list of the types in a table.
+                // Ignore the record that lists a table's types, since each replica keeps its own list.
                 let has_changes =
                     changes.0.values().flat_map(Changes::iter).any(|(key, _)| key != TYPES_KEY);
                 self.follower.end_partial_repair(has_changes, facts, actions);
@@ -377,9 +391,9 @@ impl Copies {
     }
 }
 
-/// Each turn.
+/// The work of each turn of the replica.
 impl Copies {
-    /// Returns the next thing to do. Call it in each turn until it returns `None`.
+    /// Returns the next action for the replica. Call this in each turn until it returns `None`.
     pub(crate) fn next(
         &mut self,
         status: LocalStatus<'_>,
@@ -421,7 +435,8 @@ impl Copies {
         Some(CopyAction::CarryOut(plan))
     }
 
-    /// Decides whose copy wins if this replica leads although it has diverged.
+    /// If this replica leads although it has diverged, decides whether it transfers leadership, or
+    /// whether its own objects count as correct from now on.
     fn settle_leadership(
         &mut self,
         LocalStatus { reported, cannot_save, .. }: LocalStatus<'_>,
@@ -439,7 +454,9 @@ impl Copies {
             matches!(problem, None | Some(HealthProblem::Slow | HealthProblem::FullDisk))
         };
         let sound: Vec<_> = facts.other_voters_with_objects().filter(has_sound_copy).collect();
-        // A patched follower still counts as diverged, but it has the objects that this replica had.
+        // Without a healthy voter, fall back on a follower that was patched with this leader's objects.
+        // That follower still counts as diverged, but has the objects that this leader had before it
+        // diverged.
         let mut patched = None;
         if sound.is_empty() && cannot_save {
             let is_able = |id: &ReplicaId| {
@@ -452,7 +469,8 @@ impl Copies {
             handover::DivergedLeaderAction::Wait => None,
             handover::DivergedLeaderAction::HandOver => {
                 let Some(patched) = patched else { return Some(CopyAction::HandOver) };
-                // It would otherwise take this replica for a sound one, and hand the role back.
+                // Tell the follower first that this replica needs a repair. The follower would
+                // otherwise consider this replica healthy, and transfer leadership back.
                 actions.send(patched, PeerMessage::Unhealthy(HealthProblem::NeedsRepair));
                 Some(CopyAction::CarryOut(PlannedChange::Lead(patched)))
             }
@@ -470,7 +488,7 @@ impl Copies {
     }
 }
 
-/// Whether a member with that problem can't be compared, or can't be a reference.
+/// Whether a member with this problem can neither compare its objects nor provide them to others.
 const fn has_no_usable_copy(problem: Option<HealthProblem>) -> bool {
     matches!(problem, Some(HealthProblem::NoWorker | HealthProblem::NoSpace))
 }

@@ -18,13 +18,15 @@ use crate::replica::readiness::Problem;
 #[derive(Default)]
 pub(crate) struct Divergence {
     check: DivergenceCheck,
-    /// Names the first difference, once it is known, as in ` at entry 23, a call of a.B.c`.
+    /// A text for messages that names the first different answer, as in
+    /// ` at entry 23, a call of a.B.c`. It is empty while that answer is unknown.
     first_difference: String,
-    /// The step of that difference, until it is taken.
+    /// The step with the first different answer, until `take_first_call` returns it.
     first_call: Option<NamedStep>,
 }
 
-/// The recovery epoch and the fork of a replica. Replicas that differ in one may rightly give other answers.
+/// Identifies the history that a replica follows, by its recovery epoch and its fork. If either differs
+/// between two replicas, they may rightly give different answers, and are not compared.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Lineage {
     pub(crate) recovery_epoch: u64,
@@ -43,18 +45,19 @@ impl Lineage {
 }
 
 impl Divergence {
-    /// A hosted object has answered.
+    /// Records an answer of a hosted object.
     pub(crate) fn record(&mut self, answer: AnswerHash) {
         self.check.record(answer);
     }
 
-    /// This replica continues from a snapshot at that index.
+    /// Restarts the check, because this replica has loaded a snapshot at `index`.
     pub(super) fn begin_after(&mut self, index: u64) {
         self.check.begin_after(index);
         self.forget();
     }
 
-    /// Something else than an answer shows that this replica has diverged, in objects of that class.
+    /// Marks this replica as diverged in objects of `class`, on evidence other than a different answer,
+    /// such as a different record.
     pub(super) fn set_diverged(&mut self, index: u64, class: &str) {
         if !self.check.set_diverged() {
             return;
@@ -63,7 +66,8 @@ impl Divergence {
         self.first_difference = format!(" at entry {index}{place}");
     }
 
-    /// The objects of this replica are the right ones from now on. Returns the problem that it had.
+    /// Treats this replica's objects as correct from now on. Returns the divergence that it had, if
+    /// any.
     pub(super) fn forget(&mut self) -> Option<Problem> {
         let problem = self.problem();
         self.check.forget_difference();
@@ -71,7 +75,7 @@ impl Divergence {
         problem
     }
 
-    /// Returns the step whose answer was the first to differ, once.
+    /// Returns the step whose answer was the first to differ. Later calls return `None`.
     pub(super) const fn take_first_call(&mut self) -> Option<NamedStep> {
         self.first_call.take()
     }
@@ -98,7 +102,8 @@ impl Divergence {
         Some(Problem::Diverged(self.first_difference.clone()))
     }
 
-    /// At each tick: asks other replicas for their digests, or answers the leader.
+    /// Call this at each tick. A leader asks the other replicas for the digests of their answers, and a
+    /// follower sends the digest that the leader has asked for.
     pub(crate) fn tick(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         // Only answers of hosted objects are compared.
         if !facts.machine.has_worker() || facts.joined_view().is_none() {
@@ -117,14 +122,14 @@ impl Divergence {
         }
     }
 
-    /// Whether this replica compares the digests of all others. A diverged leader does not, since its
-    /// own digest would be the reference.
+    /// Whether this replica checks the digests of all other replicas against its own. The leader does,
+    /// unless it has diverged: its own digest is then wrong.
     fn judges(&self, facts: Facts<'_>) -> bool {
         facts.is_established_serving_leader() && !self.has_diverged()
     }
 
-    /// The members have changed. If this replica has diverged and all others with objects are gone,
-    /// its objects are the only copy, so it serves them again.
+    /// Handles a change of the members. If this replica has diverged and no other voter with objects is
+    /// left, its objects are the only copy, so it serves them again.
     pub(crate) fn set_members(&mut self, view: &View, me: ReplicaId, actions: &mut Actions) {
         let has_others = view.voters_with_objects().any(|voter| voter.id != me);
         let is_member = view.member(me).is_some();
@@ -175,7 +180,8 @@ impl Divergence {
                 send(vec![Outgoing { to: from, message: list }], facts, actions);
             }
             DivergenceMessage::Answers(listed) => self.check.search(from, &listed, progress),
-            // The sender or this replica no longer leads. Only versions up to 3 have `Diverged`.
+            // Ignore these messages, because the sender or this replica no longer leads. Only cluster
+            // versions up to 3 send `Diverged`.
             DivergenceMessage::Ask { .. }
             | DivergenceMessage::Digest { .. }
             | DivergenceMessage::Differs(_)
@@ -183,7 +189,8 @@ impl Divergence {
         }
     }
 
-    /// This replica has diverged from `reference`: it asks that one for its answers.
+    /// Marks this replica as diverged from `reference`, and asks `reference` for its recent answers to
+    /// find the first difference.
     fn diverge(&mut self, reference: ReplicaId, facts: Facts<'_>, actions: &mut Actions) {
         if self.check.diverge(reference, facts.now()) {
             actions.send(reference, Lineage::of(facts.view()).wrap(DivergenceMessage::List));
@@ -215,7 +222,7 @@ impl Divergence {
         self.first_call = Some(named);
         let compared_with = match facts.view().member(reference) {
             Some(member) => format!(" (compared with {})", member.address),
-            // It was removed in the meantime.
+            // The other replica was removed in the meantime.
             None => String::new(),
         };
         let text = format!(
@@ -238,7 +245,8 @@ fn worker_progress(facts: Facts<'_>) -> WorkerProgress {
     WorkerProgress { index, digest: facts.machine.state().answers }
 }
 
-/// Names the call of that step, if it has one and the log still has that.
+/// Returns the object and method that `step` has called; `None` if the step is no call, or if the log
+/// no longer has the entry at `index`.
 pub(super) fn name_call(index: u64, step: StepId, facts: Facts<'_>) -> Option<NamedStep> {
     let StepId::Call(id) = step else { return None };
     let (_, commands) = unpack(facts.consensus.entry(index)?).ok()?;

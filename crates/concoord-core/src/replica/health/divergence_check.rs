@@ -1,4 +1,4 @@
-//! Finds replicas whose hosted objects have diverged from those of the others.
+//! Finds replicas whose hosted objects have diverged from the objects of the other replicas.
 //!
 //! # The problem
 //!
@@ -15,8 +15,8 @@
 //! continues with the digest in it.
 //!
 //! Workers finish at different times. So replicas compare their digests at an index that the leader
-//! names, never "now". The digest at an earlier index is the present one minus the hashes of the
-//! later answers, which are kept here (`AnswerHistory`).
+//! names, never "now". The digest at an earlier index is the present one minus the hashes of the later
+//! answers, which `AnswerHistory` keeps.
 //!
 //! # The protocol
 //!
@@ -30,13 +30,14 @@
 //!
 //! 1. While there are new answers, the leader asks four times a second. It names the last entry
 //!    that its own worker has finished.
-//! 2. A follower with another digest has diverged. It stops serving at once. It compares its answers
-//!    one by one with those of the leader, and logs the first difference.
-//! 3. `copies` repairs it. It then tells the leader that its earlier digests no longer count.
+//! 2. A follower whose digest differs has diverged, and stops serving at once. It compares its answers
+//!    one by one with the leader's answers, and logs the first difference.
+//! 3. `copies` repairs the follower, which then tells the leader that its earlier digests no longer
+//!    count.
 //!
 //! # Invariants
 //!
-//! - A diverged replica judges no other one, even if it leads.
+//! - A diverged replica checks no other replica's digest, even if it leads.
 //! - Replicas accept a judgement only from the present leader, and only within one recovery epoch and
 //!   fork.
 //! - The leader ignores digests of witnesses and of replicas that are no longer members.
@@ -63,14 +64,14 @@ use crate::format::entry::StepId;
 use crate::machine::AnswerHash;
 use crate::peer::{AnswerList, DivergenceMessage};
 
-/// How often the leader asks.
+/// How often the leader asks the other replicas for their digests.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
-/// Rounds that the leader remembers. A worker that lags behind all of them is compared once it has
-/// caught up.
+/// The leader remembers at most this many *rounds*: requests for the digests at one index. A worker
+/// that lags behind all remembered rounds is compared once it has caught up.
 const ROUNDS_MAX: usize = 64;
 
-/// How long a diverged replica waits for the answers of another one.
+/// How long a diverged replica waits for the other replica's list of recent answers.
 const LIST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How far the worker of this replica is.
@@ -89,12 +90,13 @@ pub(crate) struct Outgoing {
     pub(crate) message: DivergenceMessage,
 }
 
-/// The first answer of this replica that differs from the reference.
+/// The first answer of this replica that differs from the answer of the replica that it was compared
+/// with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FirstDifference {
-    /// The answer to this step of that entry.
+    /// The answer to this step of the entry with this index differs.
     Step(u64, StepId),
-    /// An answer to an entry up to this one.
+    /// The first different answer belongs to the entry with this index, or to an earlier entry.
     Before(u64),
     /// The other replica did not list its answers in time.
     Unknown,
@@ -105,14 +107,15 @@ pub(crate) struct DivergenceCheck {
     history: AnswerHistory,
     /// All replicas are known to have given the same answers up to this entry.
     verified_index: u64,
-    /// At the leader: the indexes that it asked for, the latest last.
+    /// At the leader: the indexes for which it has requested digests, with the digests received so far.
+    /// The newest round is last.
     rounds: VecDeque<Round>,
     last_asked: Duration,
     /// The leader's question that this replica has not answered yet.
     question: Option<Question>,
     /// Set once this replica has diverged.
     difference: Option<Difference>,
-    /// The index of the last state that this replica has loaded.
+    /// The log index of the last snapshot or repaired state that this replica has loaded.
     loaded_index: u64,
 }
 
@@ -122,14 +125,15 @@ struct Question {
     index: u64,
 }
 
-/// The digests at one index.
+/// The digests that the replicas have reported for one log index.
 struct Round {
     index: u64,
     digests: BTreeMap<ReplicaId, u64>,
 }
 
 enum Difference {
-    /// This replica asked the reference replica for its answers at that time.
+    /// This replica has asked `reference` for its recent answers at the time `since`, and waits for
+    /// them.
     Searching {
         reference: ReplicaId,
         since: Duration,
@@ -144,7 +148,7 @@ impl DivergenceCheck {
         self.history.push(answer);
     }
 
-    /// This replica continues from a snapshot at that index.
+    /// Discards the recorded answers, because this replica has loaded a snapshot at `index`.
     pub(crate) fn begin_after(&mut self, index: u64) {
         self.history = AnswerHistory { latest: VecDeque::new(), start: index };
         self.loaded_index = index;
@@ -154,7 +158,8 @@ impl DivergenceCheck {
         self.loaded_index
     }
 
-    /// At the leader: a follower has loaded the state at that index. So the earlier rounds can't end.
+    /// At the leader: drops the rounds up to `index`. A follower has loaded a state at that index, so
+    /// it can't report its digests for these rounds.
     pub(crate) fn drop_rounds_until(&mut self, index: u64) {
         self.rounds.retain(|round| round.index > index);
     }
@@ -187,7 +192,7 @@ impl DivergenceCheck {
         }
         self.last_asked = now;
 
-        // Start a round if there are answers that no round covers.
+        // Start a round if there are new answers since the last round.
         let newest = self.rounds.back().map_or(self.verified_index, |round| round.index);
         let has_news = progress.index > newest && self.history.last() > newest;
         if has_news && let Some(digest) = self.history.digest_at(progress.index, progress) {
@@ -198,7 +203,8 @@ impl DivergenceCheck {
             }
         }
 
-        // Ask all replicas that have not reported. This also repeats lost messages.
+        // Ask all replicas that have not reported a digest for the newest round. This also repeats lost
+        // requests.
         let Some(round) = self.rounds.back() else { return Vec::new() };
         let index = round.index;
         let question = DivergenceMessage::Ask { index, verified_index: self.verified_index };
@@ -210,7 +216,8 @@ impl DivergenceCheck {
         sent
     }
 
-    /// At the leader: a replica has reported its digest. Returns messages to send.
+    /// At the leader: records the digest of the replica `from`, and compares the round's digests.
+    /// Returns the messages to send.
     pub(crate) fn compare(
         &mut self,
         me: ReplicaId,
@@ -222,14 +229,15 @@ impl DivergenceCheck {
         let Some(round) = self.rounds.iter_mut().find(|round| round.index == index) else {
             return Vec::new();
         };
-        // Witnesses have no answers, and removed replicas have no say.
+        // Ignore digests of witnesses, which have no answers, and of removed replicas.
         if replicas.contains(&from) {
             round.digests.insert(from, digest);
         }
         self.judge(me, index, replicas)
     }
 
-    /// Returns messages for the replicas that have diverged at that index.
+    /// Compares the digests reported for `index` with the leader's digest. Returns a message for each
+    /// replica that differs.
     fn judge(&mut self, me: ReplicaId, index: u64, replicas: &[ReplicaId]) -> Vec<Outgoing> {
         debug_assert!(!self.has_diverged(), "a diverged replica judges no other one");
         let Some(round) = self.rounds.iter().find(|round| round.index == index) else {
@@ -246,7 +254,8 @@ impl DivergenceCheck {
                 None => have_all_reported = false,
             }
         }
-        // Earlier rounds are superfluous now: the digest covers all answers before.
+        // If all digests are equal, drop this round and the earlier rounds, because a digest covers all
+        // earlier answers.
         if to_diverged.is_empty() && have_all_reported {
             self.verify(index);
             self.rounds.retain(|round| round.index > index);
@@ -254,7 +263,7 @@ impl DivergenceCheck {
         to_diverged
     }
 
-    /// All replicas gave the same answers up to that entry.
+    /// Records that all replicas gave the same answers up to the entry at `index`.
     fn verify(&mut self, index: u64) {
         if index > self.verified_index {
             self.verified_index = index;
@@ -262,8 +271,8 @@ impl DivergenceCheck {
         }
     }
 
-    /// The leader asks for the digest at an index. An older question of the same leader stays: a
-    /// worker that lags would never reach the latest one.
+    /// Records that the leader asks for the digest at `index`. An unanswered earlier question of the
+    /// same leader is kept instead, because a worker that lags would never reach the newest index.
     pub(crate) fn handle_question(&mut self, leader: ReplicaId, index: u64, verified_index: u64) {
         self.verify(verified_index);
         if self.question.as_ref().is_none_or(|question| question.leader != leader) {
@@ -275,12 +284,12 @@ impl DivergenceCheck {
     pub(crate) fn answer(&mut self, progress: WorkerProgress) -> Option<Outgoing> {
         let Question { leader, index } =
             self.question.take_if(|question| question.index <= progress.index)?;
-        // None if this replica started from a later snapshot.
+        // There is no digest if this replica started from a snapshot after `index`.
         let digest = self.history.digest_at(index, progress)?;
         Some(Outgoing { to: leader, message: DivergenceMessage::Digest { index, digest } })
     }
 
-    /// This replica has diverged from `reference`. Returns false if this was known.
+    /// Marks this replica as diverged from `reference`. Returns false if it was already marked.
     pub(crate) fn diverge(&mut self, reference: ReplicaId, now: Duration) -> bool {
         if self.has_diverged() {
             return false;
@@ -289,19 +298,21 @@ impl DivergenceCheck {
         true
     }
 
-    /// Something else than an answer shows that this replica has diverged. Returns false if that was known.
+    /// Marks this replica as diverged, on evidence other than a different answer. Returns false if it
+    /// was already marked.
     pub(crate) fn set_diverged(&mut self) -> bool {
         let is_new = !self.has_diverged();
         self.difference.get_or_insert(Difference::Reported);
         is_new
     }
 
-    /// The objects of this replica are the right ones again.
+    /// Clears the mark that this replica has diverged.
     pub(crate) fn forget_difference(&mut self) {
         self.difference = None;
     }
 
-    /// The latest answers, for a diverged replica.
+    /// Returns a message with this replica's recent answers, in which a diverged replica can find its
+    /// first difference.
     pub(crate) fn list(&self, progress: WorkerProgress) -> DivergenceMessage {
         let AnswerHistory { latest, start } = &self.history;
         DivergenceMessage::Answers(AnswerList {
@@ -312,7 +323,8 @@ impl DivergenceCheck {
         })
     }
 
-    /// The reference replica has listed its answers: finds the first difference.
+    /// Finds the first answer of this replica that differs from the list `theirs`, if this replica has
+    /// asked `from` for that list.
     pub(crate) fn search(
         &mut self,
         from: ReplicaId,
@@ -327,7 +339,8 @@ impl DivergenceCheck {
         }
     }
 
-    /// Returns the finding when the search has ended. Later calls return `None`.
+    /// Returns the first difference once the search for it has ended or timed out. Later calls return
+    /// `None`.
     pub(crate) fn report(&mut self, now: Duration) -> Option<Finding> {
         let report = match self.difference {
             Some(Difference::Found(reference, first)) => Finding { reference, first },
@@ -341,7 +354,7 @@ impl DivergenceCheck {
     }
 }
 
-/// Where this replica first differs from the one that it was compared with.
+/// The first answer in which this replica differs from the replica `reference`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Finding {
     pub(crate) reference: ReplicaId,
@@ -352,7 +365,7 @@ pub(crate) struct Finding {
 #[derive(Default)]
 struct AnswerHistory {
     latest: VecDeque<AnswerHash>,
-    /// All answers to entries after this one are in `latest`.
+    /// `latest` contains all answers to the entries after this index.
     start: u64,
 }
 
@@ -366,19 +379,19 @@ impl AnswerHistory {
         }
     }
 
-    /// Drops answers to entries up to that one. The leader asks for no earlier digests.
+    /// Drops the answers to the entries up to `index`, since the leader asks for no earlier digest.
     fn forget(&mut self, index: u64) {
         self.latest.retain(|answer| answer.index > index);
         self.start = self.start.max(index);
     }
 
-    /// The last entry with an answer.
+    /// Returns the index of the last entry with an answer, or 0.
     fn last(&self) -> u64 {
         self.latest.back().map_or(0, |answer| answer.index)
     }
 
-    /// The digest at that index. `None` if the worker is not there yet, or if the answers since
-    /// then are no longer kept.
+    /// Returns the digest of all answers up to `index`; `None` if the worker has not reached `index`,
+    /// or if the later answers are no longer all kept.
     fn digest_at(&self, index: u64, progress: WorkerProgress) -> Option<u64> {
         if !(self.start..=progress.index).contains(&index) {
             return None;
@@ -392,8 +405,8 @@ impl AnswerHistory {
             return FirstDifference::Before(theirs.start);
         }
 
-        // A step may have several answers: it may end other calls before it ends itself. So compare
-        // the sums of the hashes of each step.
+        // A step may have several answers, because it may complete waiting calls before it ends. So
+        // compare the sum of the hashes of each step.
         let mut sums: BTreeMap<StepId, u32> = BTreeMap::new();
         for (step, hash) in &theirs.answers {
             let sum = sums.entry(*step).or_default();

@@ -1,16 +1,19 @@
-//! Compares the worker, the disk and the log of this replica with those of the other voters.
+//! Finds out whether this replica's host is slow, by comparing its worker, disk and log with the other
+//! voters.
 //!
-//! No fixed limit tells a slow host from a heavy load. But all replicas run the same calls and write the
-//! same entries, so a host is slow if another one does that much faster. If all are equally slow, none has
-//! a fault, and the role of the leader stays where it is.
+//! No fixed limit can distinguish a slow host from a heavy load. But all replicas run the same calls
+//! and write the same entries, so a host is slow if another host does the same work much faster. If all
+//! hosts are equally slow, none has a fault, and the leader does not change.
+//!
+//! The *load* of a worker is the fraction of time that it spends on steps.
 //!
 //! | fault | evidence |
 //! | --- | --- |
-//! | the worker is behind | another one had run the next steps seconds ago |
-//! | the worker is slow | steps take three times as long there as at one that keeps up. A slow leader is rarely behind, since it admits only what it can run |
-//! | the disk is slow | its last writes all took four times as long as any recent one elsewhere |
-//! | the disk is full | it has no room for writes, and another one has |
-//! | the log is behind | the next entries were committed seconds ago |
+//! | the worker is behind | another worker finished this worker's next steps seconds ago |
+//! | the worker is slow | its load is three times the load of a worker that keeps up. This finds a slow leader, which is rarely behind, since it admits only as many calls as it can run |
+//! | the disk is slow | each of its last writes took four times as long as the slowest recent write of another voter |
+//! | the disk is full | it has no room for writes, while another voter's disk has room |
+//! | the log is behind | another voter knew seconds ago that the next entries are committed |
 //!
 //! [`worker_lag`] measures how far the worker is behind. After a start, a worker has more to do than the others.
 //! So its load counts only once it has caught up.
@@ -26,46 +29,55 @@ use crate::peer::{HealthReport, WorkerHealth};
 use crate::replica::base::Facts;
 use crate::replica::worker_lag::{self, LagTimer, WorkerLag};
 
-/// The share of its time that a worker spends on steps is a moving average over about this time.
+/// The load of a worker (the fraction of time spent on steps) is a moving average over about this time.
 const LOAD_TIME: Duration = Duration::from_secs(2);
 
-/// A worker is slow if it has at least this load, and so many times that of another one, for this time.
+/// A worker is slow if, for `SLOW_WORKER_TIME`, its load is at least `SLOW_LOAD`, and at least
+/// `SLOW_WORKER_FACTOR` times the load of another voter's worker.
 const SLOW_LOAD: f32 = 0.5;
 const SLOW_WORKER_FACTOR: f32 = 3.0;
 const SLOW_WORKER_TIME: Duration = Duration::from_secs(2);
 
-/// A lighter load suffices if it consists of [long waits](LONG_WAIT), and lasts longer. Short steps are no
-/// evidence then, since a leader runs them in smaller batches.
+/// A load as low as `LIGHT_LOAD` also makes a worker slow, if it consists of [long waits](LONG_WAIT)
+/// and lasts for `LIGHT_LOAD_TIME`. Short steps don't count at such a load, since a leader runs them in
+/// smaller batches than a follower.
 const LIGHT_LOAD: f32 = 0.15;
 const LIGHT_LOAD_TIME: Duration = Duration::from_secs(10);
 
-/// A higher load may come with the leader's role, as under a limit of processor time. So a replica that has
-/// handed over because of its load does not do that again for this time. Otherwise the role would circle.
+/// After a replica has transferred leadership because of its load, it does not do so again for this
+/// time. Leading may itself cause the higher load, for example under a CPU quota. Without this pause,
+/// leadership would then move from replica to replica for ever.
 const HANDOVER_PAUSE: Duration = Duration::from_mins(10);
 
-/// A worker has caught up if it lacks at most so many entries. A slow one is never quite level.
+/// A worker has caught up if it is at most this many entries behind the fastest worker. A slow worker
+/// never catches up exactly.
 const NEAR_ENTRIES: u64 = 32;
 
-/// A shorter wait for a step is normal: a follower collects steps for a tick, and a leader serves clients.
+/// A wait for a step counts as *long* from this time on. Shorter waits are normal: a follower collects
+/// steps for a tick, and a leader is busy with clients.
 const LONG_WAIT: Duration = Duration::from_millis(50);
 
-/// A disk is slow if so many writes in a row take this time, and so many times that of another disk.
+/// A disk is slow if each of its last `WRITES` writes took at least `SLOW_WRITE`, and at least
+/// `SLOW_DISK_FACTOR` times as long as the writes of another voter's disk.
 const WRITES: usize = 3;
 const SLOW_WRITE: Duration = Duration::from_millis(250);
 const SLOW_DISK_FACTOR: u32 = 4;
 
-/// An older write says nothing about the disk.
+/// Writes older than this are forgotten, since they say nothing about the disk's present speed.
 const WRITE_LIFETIME: Duration = Duration::from_mins(1);
 
-/// A slow worker or disk counts as such for this much longer. After a repair, a slow worker is not behind for a moment.
+/// A fault of the worker or the disk stays in effect for this long after it was last observed. Without
+/// this, a slow worker would look healthy for a moment after each repair.
 const PROBATION: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct Fitness {
-    /// Its targets are the commit indexes of the other voters.
+    /// Measures how long this replica's commit index takes to reach the commit indexes of the other
+    /// voters.
     log: LagTimer,
     measured_at: Duration,
-    /// Whether the worker has been level with those that are heard, since this replica started or returned.
+    /// Whether the worker has caught up with the other voters' workers since this replica started, or
+    /// since its log last fell behind. The worker's load is compared only after that.
     has_caught_up: bool,
     load: Load,
     excess: Excess,
@@ -74,17 +86,18 @@ pub(super) struct Fitness {
     fault: Option<(HostFault, Duration)>,
 }
 
-/// The shares of the last seconds that the worker has spent in different ways.
+/// The fractions of the last seconds that the worker has spent on different activities.
 #[derive(Default)]
 struct Load {
-    /// On steps, as it reports.
+    /// The fraction of time spent on steps, as the worker reports it.
     stepping: f32,
-    /// On other work, as it reports.
+    /// The fraction of time spent on other work, as the worker reports it.
     other_work: f32,
-    /// In [long waits](LONG_WAIT) for a step, as the replica sees them. A worker does not notice that it
-    /// is woken late.
+    /// The fraction of time that the replica has spent in [long waits](LONG_WAIT) for a step. The
+    /// replica measures this itself, because a worker does not notice when the system schedules it
+    /// late.
     waiting: f32,
-    /// The entry whose steps are awaited.
+    /// The entry for whose steps the replica is waiting, and since when.
     awaited: Option<Goal>,
 }
 
@@ -96,32 +109,37 @@ impl Load {
         self.waiting *= factor;
     }
 
-    /// Returns the share that steps have taken at least.
+    /// Returns a lower estimate of the fraction of time that the worker has spent on steps.
     fn lowest(&self) -> f32 {
         self.stepping.max(self.waiting - self.other_work)
     }
 
-    /// Returns the share that steps have taken at most.
+    /// Returns an upper estimate of the fraction of time that the worker has spent on steps.
     fn highest(&self) -> f32 {
         self.stepping.max(self.waiting)
     }
 }
 
-/// For how long the load has been much higher than that of another worker.
+/// Tracks how long the load of this worker has been much higher than the load of another voter's
+/// worker.
 #[derive(Default)]
 struct Excess {
     heavy_since: Option<Duration>,
     light_since: Option<Duration>,
-    /// When the load has last been a fault of this replica as the leader.
+    /// The last time at which this replica was the leader and its load counted as a fault.
     slow_leader_at: Option<Duration>,
-    /// Until this time, the load is no fault while this replica leads.
+    /// Until this time, a high load does not count as a fault while this replica leads. See
+    /// [`HANDOVER_PAUSE`].
     paused_until: Duration,
 }
 
 impl Excess {
-    /// `load` is `None` unless it is that much higher now.
+    /// Updates the durations. `load` is this worker's load if it is now much higher than another
+    /// worker's load, and `None` otherwise.
     fn update(&mut self, load: Option<&Load>, is_leader: bool, now: Duration) {
-        // The fault outlasts its evidence, so the handover may come that much later.
+        // Start the pause if this replica has just given up leadership because of its load. A fault
+        // stays in effect for `PROBATION` after it was observed, so the transfer may come that much
+        // later.
         if !is_leader && self.slow_leader_at.take().is_some_and(|at| now <= at + PROBATION) {
             self.paused_until = now + HANDOVER_PAUSE;
         }
@@ -148,7 +166,7 @@ struct Write {
     ended_at: Duration,
 }
 
-/// What the rest of the replica knows about the disk.
+/// The state of this replica's disk, as other components measure it.
 #[derive(Clone, Copy)]
 pub(super) struct DiskState {
     /// How long the present write has taken so far.
@@ -169,7 +187,7 @@ impl Fitness {
         self.load.other_work += other_work.div_duration_f32(LOAD_TIME);
     }
 
-    /// Call it in each turn.
+    /// Measures how long the replica waits for the worker to finish each entry. Call this in each turn.
     pub(super) fn watch_steps(&mut self, lag: &WorkerLag, facts: Facts<'_>) {
         let now = facts.now();
         let applied = facts.consensus.applied_index();
@@ -193,7 +211,8 @@ impl Fitness {
         self.writes.push_back(Write { taken, ended_at: now });
     }
 
-    /// The process was paused until now, and maybe its worker too.
+    /// Discards the measurements after this process was paused, so that the pause does not count as
+    /// slowness.
     pub(super) fn reset(&mut self, now: Duration) {
         let Self { has_caught_up, .. } = *self;
         let Excess { paused_until, .. } = self.excess;
@@ -201,8 +220,9 @@ impl Fitness {
         *self = Self { has_caught_up, excess, measured_at: now, ..Self::default() };
     }
 
-    /// Call it at each tick. Without `has_healthy_voter`, a fault ends as soon as its evidence does: this
-    /// replica may be the best one that is left.
+    /// Updates the fault of this host. Call this at each tick. If no other voter is healthy, a fault
+    /// ends as soon as it is no longer observed, because this replica may be the best voter that is
+    /// left.
     pub(super) fn measure(
         &mut self,
         lag: &WorkerLag,
@@ -217,7 +237,8 @@ impl Fitness {
 
         let finished = facts.machine.steps().finished(facts.consensus.applied_index());
         let best = worker_lag::finished_elsewhere(facts);
-        // The first health report may come from one that is behind, too.
+        // The worker counts as caught up only once the leader's health report is known, because the
+        // first report may come from a replica that is behind too.
         let is_heard = |id| id == facts.id() || facts.health_reports.of(id).is_some();
         let hears_leader = facts.serving_leader().is_some_and(is_heard);
         if !self.has_caught_up && hears_leader && finished + NEAR_ENTRIES >= best {
@@ -270,7 +291,8 @@ impl Fitness {
         }
     }
 
-    /// Returns the factor by which the load exceeds that of a worker that keeps up, if that is large.
+    /// Returns how many times higher this worker's load is than the lowest load of another voter's
+    /// worker that keeps up; `None` if the factor is small, or if this worker has not caught up yet.
     fn slowness(&self, facts: Facts<'_>) -> Option<u32> {
         let lightest = workers(facts).filter_map(|worker| worker.load_percent).min()?;
         let factor = 100.0 * self.load.lowest() / f32::from(lightest.max(1));
@@ -289,7 +311,8 @@ impl Fitness {
         self.log.lag(now)
     }
 
-    /// Returns the longest time of the last writes and the present one.
+    /// Returns the longest duration among the recent writes to the disk, including the unfinished
+    /// write.
     pub(super) fn write_time(&self, disk: DiskState) -> Option<Duration> {
         let present = Some(disk.writing).filter(|time| *time >= SLOW_WRITE);
         self.writes
@@ -301,7 +324,8 @@ impl Fitness {
     }
 
     pub(super) fn worker_health(&self, lag: &WorkerLag, facts: Facts<'_>) -> WorkerHealth {
-        // A worker that waits for entries is idle, but not fast.
+        // Report the load only if the worker and the log keep up. A worker that waits for entries is
+        // idle, which does not show that it is fast.
         let is_level = !lag.is_behind() && self.log_behind(facts.now()) < worker_lag::BEHIND;
         let load_percent = (100.0 * self.load.highest()).ceil() as u16;
         WorkerHealth {
@@ -318,12 +342,12 @@ pub(super) fn has_disk_with_room(facts: Facts<'_>) -> bool {
     voters(facts).any(|report| report.disk_needs == Refusing::Nothing)
 }
 
-/// Whether another voter is known to take much less than this time for each write.
+/// Whether another voter reports that its writes take much less time than `taken`.
 fn has_faster_disk(taken: Duration, facts: Facts<'_>) -> bool {
     voters(facts).filter_map(|report| report.write_time).any(|time| is_much_faster(time, taken))
 }
 
-/// Whether all other voters are known to take about this time for a write, or longer.
+/// Whether all other voters report that their writes take about as long as `taken`, or longer.
 pub(super) fn are_all_disks_slow(taken: Duration, facts: Facts<'_>) -> bool {
     let is_slow =
         |report: &HealthReport| report.write_time.is_some_and(|time| !is_much_faster(time, taken));
@@ -352,7 +376,8 @@ mod tests {
 
     const LIGHT: Load = Load { stepping: 0.0, other_work: 0.0, waiting: 0.2, awaited: None };
 
-    /// Returns whether the load has been a fault in any of these seconds.
+    /// Applies `load` in each of these seconds. Returns whether the load counted as a fault in any of
+    /// them.
     fn run(excess: &mut Excess, seconds: Range<u64>, load: Option<&Load>, is_leader: bool) -> bool {
         let mut was_fault = false;
         for now in seconds.map(Duration::from_secs) {

@@ -1,7 +1,8 @@
-//! Finds the faults of this replica's links and of its clock.
+//! Finds faults of this replica's network links and of its clock.
 //!
-//! They are only reported. The role of the leader need not move for them: signs of life overtake the data
-//! on a slow link, a broken one causes an election if it matters, and a wrong clock is not used.
+//! These faults are only reported, and cause no transfer of leadership. On a slow link, heartbeats
+//! overtake the data. A broken link causes an election if it matters. A wrong clock is ignored, since
+//! the replicas use the time on which the voters agree.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,20 +13,22 @@ use tracing::Level;
 
 use crate::replica::base::{Actions, Facts};
 
-/// A symptom is a fault once it has lasted for this time. A member that starts or dies causes shorter ones.
+/// A symptom counts as a fault once it has lasted this long. Shorter symptoms are normal when a member
+/// starts or dies.
 const CONFIRMATION: Duration = Duration::from_secs(2);
 
-/// A fault of a link is reported for this much longer. A link that drops large packets works for a moment
-/// after each new connection, and a slow one shows only under load.
+/// A fault of a link is still reported for this long after it was last seen. A link that drops large
+/// packets works for a moment after each new connection, and a slow link is noticed only under load.
 const LINK_MEMORY: Duration = Duration::from_secs(10);
 
-/// The time of the log or of another voter may be so far ahead, since right clocks differ a little.
+/// The time of the log or of another voter may be ahead by this many milliseconds without a fault,
+/// since even correct clocks differ a little.
 const TIME_AHEAD_MS: u64 = 2000;
 
 #[derive(Default)]
 pub(super) struct Surroundings {
     symptoms: BTreeMap<Subject, Symptom>,
-    /// Since when the leader has said that it does not hear this replica.
+    /// Since when the leader's health reports have said that it receives no reports from this replica.
     unheard_since: Option<Duration>,
 }
 
@@ -45,7 +48,8 @@ struct Symptom {
 }
 
 impl Surroundings {
-    /// Call it at each tick.
+    /// Looks for symptoms, and logs each symptom that has lasted long enough to be a fault. Call this
+    /// at each tick.
     pub(super) fn measure(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         let now = facts.now();
         for (subject, fault) in observe(facts) {
@@ -72,7 +76,7 @@ impl Surroundings {
         }
     }
 
-    /// The process was paused until now.
+    /// Forgets all symptoms after this process was paused, since the pause may have caused them.
     pub(super) fn reset(&mut self) {
         *self = Self::default();
     }
@@ -116,14 +120,17 @@ fn observe(facts: Facts<'_>) -> Vec<(Subject, HostFault)> {
     symptoms
 }
 
-/// Of two voters whose clocks drift apart, each keeps its own: the monotonic clock of a host drifts along.
-/// The one that is behind reports it, since a late health report can't make the other one seem ahead.
+/// Returns a fault if this voter's agreed time is behind another voter's agreed time. If the clocks of
+/// two voters drift apart slowly, each keeps using its own clock, because the host's monotonic clock
+/// drifts too. Only the voter that is behind reports the fault: a delayed health report can make the
+/// other voter seem behind, but never ahead.
 fn time_behind_a_voter(facts: Facts<'_>) -> Option<HostFault> {
     let agreed_ms = facts.clock.agreed_host_ms()?;
     let is_voter = facts.view().voters().any(|voter| voter.id == facts.id());
     let others =
         facts.view().voters().filter(|voter| facts.health_reports.of(voter.id).is_some()).count();
-    // An even number of others makes an odd number of clocks, whose median decides.
+    // With an even number of other voters, the number of clocks is odd. All voters then agree on the
+    // median, and there is nothing to report.
     if !is_voter || others.is_multiple_of(2) {
         return None;
     }
@@ -137,7 +144,7 @@ fn time_behind_a_voter(facts: Facts<'_>) -> Option<HostFault> {
     })
 }
 
-/// Whether another member hears that one.
+/// Whether another member reports that it receives health reports from the member `id`.
 fn is_running(id: ReplicaId, facts: Facts<'_>) -> bool {
     facts.health_reports.iter().any(|(_, other)| other.report.heard.contains(&id))
 }

@@ -1,27 +1,31 @@
-//! How replicas agree to skip a unit that hangs or crashes their workers.
+//! How replicas agree to skip a unit that hangs or crashes their workers. A *unit* is one piece of user
+//! code in a step, such as a method call or a timer. A *verdict* is a log entry that decides whether
+//! such a step is kept, retried, or run without the unit.
 //!
 //! # Problem
 //!
 //! All replicas must get the same results. So they skip a [unit](concoord_protocol::unit) together or
-//! not at all. But time and memory differ between them: one may finish a call at which the others
-//! fail. A replica *externalizes* a step when the effect becomes visible outside of it: by a reply, a
-//! read, an event or a checkpoint. From then on, the step must not be skipped.
+//! not at all. But their speed and memory differ, so one replica may finish a call at which the others
+//! fail. A replica *externalizes* a step when the effect becomes visible outside of the replica: by a
+//! reply, a read, an event or a checkpoint. From then on, the step must not be skipped.
 //!
 //! # Steps
 //!
 //! 1. A unit exceeds its time limit, or crashes two workers. The replica *quarantines* this attempt at
 //!    the step: it persists that it will not run the attempt again until the log has a verdict.
-//! 2. A new worker runs the earlier steps. Then the replica reports the culprit to the leader, again and
-//!    again. A leader reports it to all members with objects.
+//! 2. A new worker runs the earlier steps. Then the replica repeatedly reports the *culprit*, the unit
+//!    that has failed, to the leader. A leader reports its own culprit to all members with objects.
 //! 3. A member that has run the step says so, and the leader proposes [`Command::Keep`]. The others
-//!    then run the step with more time. One that still fails takes the state of the leader.
-//! 4. If all members with objects have quarantined the attempt, the leader proposes [`Command::SkipUnit`].
-//!    A majority of the voters with objects is enough if the rest is silent or can't get the step. But
-//!    then the unit must have had the full time limit. If not, the leader proposes [`Command::Retry`].
+//!    then run the step with more time. A follower whose worker still fails takes the state of the
+//!    leader.
+//! 4. If all members with objects have quarantined the attempt, the leader proposes
+//!    [`Command::SkipUnit`]. A majority of the voters with objects is enough if the other members are
+//!    silent or can't get the step. But then the unit must have had the full time limit. Otherwise the
+//!    leader proposes [`Command::Retry`].
 //! 5. A step that took more than a tenth of the shortest time limit is not externalized at once. The
-//!    replica reports that it has run it, and waits for the verdict.
+//!    replica reports that it has run the step, and waits for the verdict.
 //! 6. A follower that can't run the step, since it has no worker or is being repaired, *abstains*: it
-//!    quarantines the leader's attempt as if that had failed here, and reports so.
+//!    quarantines the leader's attempt as if its own worker had failed, and reports this to the leader.
 //!
 //! The first verdict on an attempt counts (`machine::containment`). The journal keeps the quarantine, and
 //! holds back the results of a slow step.
@@ -31,19 +35,22 @@
 //!
 //! # Invariants
 //!
-//! - A replica reports a step only when it has externalized all earlier ones. So a verdict makes
-//!   those final.
-//! - A replica never quarantines a step that it has externalized, also not after a restart.
-//! - If all members respond, no externalized step is skipped: one of them has not quarantined it.
-//! - If a member is silent, an externalized step is skipped only if it exceeds the full time limit, or
-//!   crashes, at all others that can run it. The leader reports that it may have been answered.
+//! - A replica reports a step only when it has externalized all earlier steps. So a verdict makes all
+//!   earlier steps final.
+//! - A replica never quarantines a step that it has externalized, not even after a restart.
+//! - If all members respond, no externalized step is skipped, because the member that has externalized
+//!   the step has not quarantined it.
+//! - If a member is silent, an externalized step is skipped only if the step exceeds the full time
+//!   limit, or crashes, at all other members that can run it. The leader then reports that the silent
+//!   member may have answered the step.
 //!
 //! # Failures
 //!
 //! - A report or a leader is lost: reports are repeated.
 //! - A host loses power: it may forget what it has externalized in its last 0.1 s. For those steps, it is
 //!   like a silent member.
-//! - A silent member has externalized a skipped step: it has diverged when it applies the verdict.
+//! - A silent member has externalized a skipped step: the member counts as diverged once it applies the
+//!   verdict.
 //!
 //! # Examples
 //!
@@ -65,8 +72,8 @@ use crate::peer::{PeerMessage, StepReport};
 use crate::replica::base::{Actions, Facts};
 use crate::replica::events::{Action, Limits, NamedStep, WorkerAction};
 
-/// How long a leader waits for the answer of a member that seems to lack the step. Only its
-/// confirmations may have been lost.
+/// How long a leader waits for the report of a member whose log seems to lack the step. The member may
+/// have the step after all, if only its confirmations were lost.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -74,18 +81,20 @@ pub(crate) struct Verdicts {
     awaited: Option<Awaited>,
     /// The last failure that each member has reported.
     failures: BTreeMap<ReplicaId, FailedAttempt>,
-    /// What the journal was last told.
+    /// The limits that were last sent to the journal.
     limits: Limits,
 }
 
-/// The step at which the worker of this replica waits.
+/// A step at which this replica's worker waits for a verdict: the log's decision to keep, skip or retry
+/// the step.
 struct Awaited {
     number: u64,
     report: StepReport,
     since: Duration,
 }
 
-/// An attempt that a member has quarantined.
+/// An attempt at a step that has failed at a member, and that the member will not run again before a
+/// verdict.
 struct FailedAttempt {
     attempt: Attempt,
     culprit: Culprit,
@@ -97,7 +106,8 @@ impl Verdicts {
         self.awaited.is_some()
     }
 
-    /// The journal has answered [`WorkerAction::Abstain`].
+    /// Sends the journal's answer to [`WorkerAction::Abstain`] to the leader. The answer says either
+    /// that this replica has quarantined the attempt, or that it has already run the step.
     pub(crate) fn report_abstention(report: StepReport, facts: Facts<'_>, actions: &mut Actions) {
         let Some(leader) = facts.serving_leader().filter(|leader| *leader != facts.id()) else {
             return;
@@ -113,14 +123,16 @@ impl Verdicts {
         self.failures.retain(|id, _| view.member(*id).is_some());
     }
 
-    /// The worker waits for a verdict on the step with that number.
+    /// Records that the worker waits for a verdict on the step with this `number`.
     pub(crate) fn await_verdict(&mut self, number: u64, report: StepReport, now: Duration) {
         self.awaited = Some(Awaited { number, report, since: now });
-        // The verdict may have come before there was a journal.
+        // Make `update_limits` send the limits again, because the verdict may have arrived before the
+        // journal existed.
         self.limits = Limits::default();
     }
 
-    /// Tells the journal of new verdicts, penalties and blocks.
+    /// Tells the journal if further steps are decided, or if the restrictions of methods (shorter time
+    /// limits and blocks) have changed.
     pub(crate) fn update_limits(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         let state = &facts.machine.state().containment;
         let decided = state.undecided.step.saturating_sub(1);
@@ -140,7 +152,7 @@ impl Verdicts {
         self.report_attempt(facts, actions)
     }
 
-    /// Forgets the attempts that need no verdict any more.
+    /// Forgets the failed and awaited attempts that no longer need a verdict.
     fn forget_decided(&mut self, facts: Facts<'_>) {
         let undecided = facts.machine.state().containment.undecided;
         self.failures.retain(|_, failure| failure.attempt >= undecided);
@@ -153,7 +165,8 @@ impl Verdicts {
         }
     }
 
-    /// Sends the report of this replica: a follower to the leader, and a leader to all members.
+    /// Reports the step at which this replica waits for a verdict. A follower reports to the leader. A
+    /// leader reports a failure to all members with objects, and handles its own report.
     fn report_attempt(
         &mut self,
         facts: Facts<'_>,
@@ -174,7 +187,8 @@ impl Verdicts {
         self.handle_report(facts.id(), report, facts, actions)
     }
 
-    /// Handles the report of a member, or of this replica. A leader may have to propose a verdict.
+    /// Handles a report about a failed or slow step, from another member or from this replica. Returns
+    /// the verdict if this replica leads and must propose one.
     pub(crate) fn handle_report(
         &mut self,
         by: ReplicaId,
@@ -189,7 +203,7 @@ impl Verdicts {
         let verdict = match culprit {
             // The member has run the step.
             None => Command::Keep(attempt),
-            // The step has failed at the member, and has not run here.
+            // The step has failed at the member, and has not run at this replica.
             Some(culprit) if facts.machine.last_run() < attempt.step => {
                 self.failures.insert(by, FailedAttempt { attempt, culprit });
                 if !facts.is_serving_leader() {
@@ -197,7 +211,7 @@ impl Verdicts {
                 }
                 return self.end_failed_attempt(facts);
             }
-            // The step has failed at the member, but has run here.
+            // The step has failed at the member, but has run at this replica.
             Some(_) => {
                 let attempt = attempt_that_ran(attempt, facts);
                 if !facts.is_serving_leader() {
@@ -212,7 +226,8 @@ impl Verdicts {
         Some(RecoveryAction::Propose(verdict.into()))
     }
 
-    /// Returns the verdict on the step at which this replica waits, if it has failed at enough members.
+    /// Returns a verdict that skips or retries the step at which this leader waits, if the step has
+    /// failed at enough members.
     fn end_failed_attempt(&self, facts: Facts<'_>) -> Option<RecoveryAction> {
         let awaited = self.awaited.as_ref()?;
         let attempt = awaited.report.attempt;
@@ -225,10 +240,12 @@ impl Verdicts {
             return None;
         }
 
-        // Any other member may have run the step, so the skip waits for all that can answer.
+        // A member that has not reported a failure may have run the step. So skip the step only after
+        // every member that can answer has reported a failure.
         let has_waited = awaited.since + ANSWER_TIME <= facts.now();
         for id in with_objects(view).filter(|id| !has_failed(*id)) {
-            // A member that needs a snapshot waits for this worker, and so never gets the step.
+            // Don't wait for a member that needs a snapshot. The snapshot waits for this leader's
+            // worker, so that member never gets the step.
             let lacks_step = has_waited && facts.consensus.is_behind_log(id, index);
             let is_excused = id != facts.id() && (facts.is_silent(id) || lacks_step);
             if !is_excused {
@@ -243,7 +260,8 @@ impl Verdicts {
             "the leader skips no step that it has externalized"
         );
 
-        // The last culprit counts, since some worker has got past each of the earlier places.
+        // If the members name different units, skip the latest unit in the step, since some worker has
+        // got past each earlier unit.
         let culprits = with_objects(view).filter_map(|id| self.culprit_at(id, attempt));
         let culprit = culprits.max_by_key(|culprit| culprit.place)?;
         let skip = Command::SkipUnit(attempt, culprit.clone());
@@ -260,22 +278,24 @@ impl Verdicts {
         Some(RecoveryAction::ProposeDuringSilence(skip.into(), step))
     }
 
-    /// Returns the unit at which that attempt has failed at a member, if the member has reported that.
+    /// Returns the unit at which `attempt` has failed at `member`; `None` if the member has reported no
+    /// such failure.
     fn culprit_at(&self, member: ReplicaId, attempt: Attempt) -> Option<&Culprit> {
         let failure = self.failures.get(&member)?;
         if failure.attempt == attempt { Some(&failure.culprit) } else { None }
     }
 }
 
-/// Returns the attempt with which this replica has run the step of that one. It may be an earlier
-/// attempt, which the log has ended by now.
+/// Returns the attempt to name in a verdict that keeps a step which this replica has run. The result is
+/// the step's oldest undecided attempt, and may be earlier than the reported `attempt`.
 fn attempt_that_ran(attempt: Attempt, facts: Facts<'_>) -> Attempt {
     let undecided = facts.machine.state().containment.undecided;
     let skips = if undecided.step == attempt.step { undecided.skips } else { 0 };
     Attempt { skips, ..attempt }
 }
 
-/// Whether that culprit may have exceeded only the short time limit.
+/// Whether the culprit may have timed out under the shortened time limit of a method that was skipped
+/// before. The unit might then still finish within the full limit.
 fn may_have_been_cut_short(attempt: Attempt, culprit: &Culprit, facts: Facts<'_>) -> bool {
     let steps = facts.machine.steps();
     let restrictions = &facts.machine.state().containment.restrictions;

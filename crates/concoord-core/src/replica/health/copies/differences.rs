@@ -1,5 +1,5 @@
-//! The differences that the members have found within the last day. Each member tells all others, so
-//! the list outlasts the restart of any one of them.
+//! Lists the differences between replicas that any member has found within the last day. Each member
+//! tells all others what it finds, so the list survives the restart of a single member.
 
 use concoord_protocol::call::ObjectName;
 use concoord_protocol::difference::{Difference, DifferenceKind};
@@ -15,7 +15,8 @@ use crate::replica::events::NamedStep;
 const KEEP_MS: u64 = 24 * 60 * 60 * 1000;
 const DIFFERENCES_MAX: usize = 50;
 
-/// So many of an object's recent methods are named. They are sought in so many bytes of the log.
+/// A difference names at most `METHODS_MAX` methods that were recently called on the object. The search
+/// for them reads about `SEARCHED_LOG_BYTES` of the log at most.
 const METHODS_MAX: usize = 3;
 const SEARCHED_LOG_BYTES: usize = 2 << 20;
 
@@ -30,7 +31,7 @@ pub(crate) struct FoundDifference {
 }
 
 impl FoundDifference {
-    /// Returns a difference that has shown in one step.
+    /// Creates a difference that was detected in the given step.
     pub(crate) fn of_call(
         kind: DifferenceKind,
         NamedStep { index, object, method }: NamedStep,
@@ -47,7 +48,7 @@ impl FoundDifference {
         }
     }
 
-    /// The same if only the method is known, or not even that.
+    /// Creates a difference of which only the index is known, and perhaps the method.
     pub(crate) fn of_method(kind: DifferenceKind, index: u64, method: Option<MethodName>) -> Self {
         let (class, method) = method.map(|it| (it.class, it.method)).unzip();
         let class = class.unwrap_or_default();
@@ -61,7 +62,7 @@ impl FoundDifference {
         }
     }
 
-    /// Returns a difference that the comparison at that index has found.
+    /// Creates a difference for a record that the comparison at `index` has found to differ.
     pub(super) fn of_contents(
         index: u64,
         DifferentRecord { class, name, attributes }: DifferentRecord,
@@ -74,7 +75,7 @@ impl FoundDifference {
     }
 }
 
-/// Returns the methods that clients have called last at an object, up to the entry at that index.
+/// Returns the methods that clients have most recently called on `object`, up to the entry at `index`.
 fn recent_methods(object: &ObjectName, index: u64, facts: Facts<'_>) -> Vec<String> {
     let mut methods = Vec::new();
     let mut searched = 0;
@@ -98,9 +99,10 @@ fn recent_methods(object: &ObjectName, index: u64, facts: Facts<'_>) -> Vec<Stri
 
 #[derive(Default)]
 pub(super) struct Differences {
-    /// The latest is last.
+    /// The differences, from the oldest to the newest.
     all: Vec<Difference>,
-    /// The number of erased objects when these were last checked.
+    /// The cluster's count of erased objects at the last check. If the count changes, the user data in
+    /// the differences must be removed.
     erasures: u64,
 }
 
@@ -109,7 +111,8 @@ impl Differences {
         self.all.iter().rev().cloned().collect()
     }
 
-    /// Like [`Differences::share`], and logs it.
+    /// Records a difference and tells the other members, as [`Differences::share`] does. Also logs a
+    /// new difference.
     pub(super) fn report(
         &mut self,
         found: FoundDifference,
@@ -157,18 +160,20 @@ impl Differences {
         Some(new)
     }
 
-    /// Adds the difference of any member. It replaces an earlier one that is like it.
+    /// Adds a difference that any member has found. It replaces a similar earlier difference.
     pub(super) fn add(&mut self, difference: Difference, facts: Facts<'_>) {
         self.forget_old(facts);
         self.all.retain(|earlier| !earlier.is_like(&difference));
-        // The clock of the other member may be wrong.
+        // Use this replica's clock for the time of the finding, because the other member's clock may be
+        // wrong.
         self.all.push(Difference { found_ms: now_ms(facts), ..difference });
         if self.all.len() > DIFFERENCES_MAX {
             self.all.remove(0);
         }
     }
 
-    /// Forgets the differences of earlier days, and their user data once any object is erased.
+    /// Forgets the differences that are older than a day. If any object was erased since the last call,
+    /// also removes the user data from the remaining differences.
     pub(super) fn forget_old(&mut self, facts: Facts<'_>) {
         let erasures = facts.machine.state().erasures;
         if std::mem::replace(&mut self.erasures, erasures) != erasures {
@@ -178,7 +183,8 @@ impl Differences {
     }
 }
 
-/// Returns the time since 1970. A replica that replays its log has not read its clock yet.
+/// Returns the milliseconds since 1970. Falls back on the log's time, because a replica that replays
+/// its log has not read its clock yet.
 fn now_ms(facts: Facts<'_>) -> u64 {
     facts.clock.wall_ms().max(facts.machine.state().time_ms)
 }

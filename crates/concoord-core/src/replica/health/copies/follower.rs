@@ -1,4 +1,6 @@
-//! A follower's side: decides when it needs a repair, and when a reconciliation begins or is given up.
+//! The follower's side of comparisons and repairs. Decides when the follower needs a *repair*, which
+//! replaces its state with the state of the *source*: usually the leader. Also decides when to begin or
+//! abandon a *reconciliation*: the comparison or repair at one checkpoint of the source.
 
 use std::fmt;
 use std::time::Duration;
@@ -17,24 +19,26 @@ use crate::replica::base::{Actions, Facts};
 use crate::replica::health::divergence::Divergence;
 use crate::replica::worker_lag::Pressure;
 
-/// How long a comparison waits for the own checkpoint after the leader has shared its checkpoint. This is
-/// longer than any [`Pressure::repair_lag`], and shorter than the time for which the leader shares.
+/// How long a comparison waits for this follower's own checkpoint after the leader has shared its
+/// checkpoint. This is longer than any [`Pressure::repair_lag`], and shorter than the time for which
+/// the leader keeps its checkpoint open.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// How long the repair of a diverged copy waits for the own checkpoint. The comparison with that names
-/// the objects.
+/// How long a diverged follower delays its repair to wait for its own checkpoint. Comparing that
+/// checkpoint with the leader's reveals which objects differ.
 const OWN_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A comparison that is not applied within this time is proposed again.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The pause after a repair doubles between these times. It is the shortest again after a quiet time.
+/// The pause between repairs starts at `PAUSE_MIN`, and doubles with each repair up to `PAUSE_MAX`. It
+/// returns to `PAUSE_MIN` if no repair was needed for `QUIET_TIME` after a pause.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 const QUIET_TIME: Duration = Duration::from_mins(2);
 
-/// The same for the pause between two repairs of a worker that lags. A repair does not make a host faster,
-/// and the start of a new worker costs that host further time.
+/// The shortest and the longest pause between two repairs of a worker that lags. These pauses are long
+/// because a repair does not make a host faster, and starting a new worker costs the host further time.
 const LAG_PAUSE_MIN: Duration = Duration::from_mins(2);
 const LAG_PAUSE_MAX: Duration = Duration::from_mins(30);
 
@@ -58,23 +62,26 @@ impl fmt::Display for RepairCause {
 
 #[derive(Default)]
 pub(super) struct Follower {
-    /// The member whose copy this replica must have, as of the last turn.
+    /// The member with which this replica compares its objects, and from which it is repaired; usually
+    /// the leader.
     source: Option<ReplicaId>,
     reconciliation: Option<Reconciliation>,
-    /// The repair that waits for its entry, or that the reconciliation is for.
+    /// The repair that is planned and waits for its comparison entry, or that is running.
     repair: Option<PlannedRepair>,
     tolerated: Tolerated,
-    /// The index of the last reconciliation that has found the worker to lag.
+    /// The index of the last comparison at which the worker lagged enough to need a repair.
     lags_at: Option<u64>,
     /// When this replica has last proposed a comparison.
     proposed_at: Option<Duration>,
-    /// Whether no comparison was applied since.
+    /// Whether this replica has proposed a comparison, and has applied none since.
     awaits_comparison: bool,
-    /// Whether the last checkpoint that the source has shared was partial.
+    /// Whether the last checkpoint that the source has shared lacked objects that can't be pickled.
     is_source_partial: bool,
-    /// Spaces out all repairs. A class that diverges at each call would otherwise keep all replicas busy.
+    /// The pause between repairs of any cause. Without it, a class that diverges at each call would
+    /// keep all replicas busy.
     pacing: Pacing,
-    /// Spaces out the repairs of a worker that lags, while its steps cause no pressure.
+    /// The longer pause between repairs of a worker that lags. It applies only while the waiting steps
+    /// take little memory and disk space.
     lag_pacing: Pacing,
     repair_count: u64,
     /// When the last repair of a stuck worker has ended.
@@ -83,7 +90,7 @@ pub(super) struct Follower {
 
 struct PlannedRepair {
     cause: RepairCause,
-    /// When its reconciliation has begun.
+    /// When the repair has begun; `None` while it waits for its comparison entry.
     since: Option<Duration>,
 }
 
@@ -95,7 +102,8 @@ struct Pacing {
 }
 
 impl Pacing {
-    /// A repair has ended now.
+    /// Records the end of a repair. Doubles the pause, up to `longest`, if the previous repair was
+    /// recent. Otherwise resets the pause to `shortest`.
     fn record(&mut self, shortest: Duration, longest: Duration, now: Duration) {
         let is_repeated = self.has_ended_within(self.pause + QUIET_TIME, now);
         let pause = if is_repeated { 2 * self.pause } else { shortest };
@@ -103,13 +111,13 @@ impl Pacing {
         self.last_end = Some(now);
     }
 
-    /// Whether the last repair has ended less than that time ago.
+    /// Whether the last repair has ended less than `time` ago.
     fn has_ended_within(&self, time: Duration, now: Duration) -> bool {
         self.last_end.is_some_and(|end| now < end + time)
     }
 }
 
-/// What the rest of the replica asks.
+/// Queries for the rest of the replica.
 impl Follower {
     pub(super) const fn pace(&self) -> Pace {
         match &self.repair {
@@ -159,7 +167,8 @@ impl Follower {
         self.awaits_comparison = false;
         let Some(source) = self.source else { return };
         let reconciliation = Reconciliation::new(source, at, facts.now());
-        // Otherwise the consensus has handed out later entries already.
+        // A repair can begin at this entry only if `Consensus` has handed out no later entries to
+        // apply.
         let can_pause = facts.consensus.applied_index() == reconciliation.index;
         if can_pause && let Some(repair) = &mut self.repair {
             repair.since = Some(facts.now());
@@ -273,7 +282,7 @@ impl Follower {
         }
     }
 
-    /// The store has the state of the leader.
+    /// Finishes a repair, after the store has written the source's state.
     pub(super) fn end_repair(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         let reconciliation =
             self.reconciliation.take().expect("only a reconciliation writes a checkpoint");
@@ -301,7 +310,8 @@ impl Follower {
         }
     }
 
-    /// The worker gets the leader's objects, unless it has them already.
+    /// Finishes a repair from a partial checkpoint. `has_changes` says whether any of the worker's
+    /// objects must be replaced with the leader's.
     pub(super) fn end_partial_repair(
         &mut self,
         has_changes: bool,
@@ -340,7 +350,8 @@ impl Follower {
         self.reconciliation.as_mut().filter(|reconciliation| reconciliation.index == index)
     }
 
-    /// Ends the reconciliation without a result. The entries that have waited for it are applied.
+    /// Abandons the comparison or repair without a result. The entries that have waited for a repair
+    /// are then applied.
     fn give_up(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         debug_assert!(
             !self.is_replacing_state(),
@@ -356,7 +367,8 @@ impl Follower {
         }
     }
 
-    /// A repair has ended after that time, with any result. The pause after it is at least as long.
+    /// Starts the pause after a repair, whether the repair has succeeded or not. The pause is at least
+    /// as long as the time `taken` by the repair.
     fn record_attempt(&mut self, taken: Duration, facts: Facts<'_>) {
         let longest = PAUSE_MAX.min(4 * facts.config.compare_interval);
         self.pacing.record(PAUSE_MIN, longest, facts.now());
@@ -364,9 +376,10 @@ impl Follower {
     }
 }
 
-/// Each turn.
+/// The work of each turn of the replica.
 impl Follower {
-    /// Returns whether this replica must propose a comparison.
+    /// Advances the running comparison or repair, and plans a repair if one is needed. Returns whether
+    /// this replica must propose a comparison.
     pub(super) fn turn(
         &mut self,
         divergence: &Divergence,
@@ -412,7 +425,9 @@ impl Follower {
         }
         let cause = self.repair_cause(divergence, status, facts);
         self.repair = cause.map(|cause| PlannedRepair { cause, since: None });
-        // A comparison shows how far this worker lags. It costs a checkpoint of the whole backlog.
+        // If many steps wait, propose a comparison to measure how far this worker lags. Do so only if
+        // the source's worker may be ahead, because a comparison costs a checkpoint of all waiting
+        // steps.
         let may_lag = status.pressure > Pressure::Low
             && self.source.is_some_and(|source| may_be_ahead(source, facts))
             && self.reconciliation.is_none()
@@ -435,7 +450,8 @@ impl Follower {
         if status.is_worker_stuck {
             return Some(RepairCause::StuckWorker);
         }
-        // A repair would make the migration begin again, and the new code may remove the cause.
+        // Postpone repairs during an upgrade. A repair would restart the migration, and the new code
+        // may remove the reason for the repair.
         if facts.machine.pending_upgrade().is_some() && status.pressure == Pressure::Low {
             return None;
         }
@@ -443,7 +459,8 @@ impl Follower {
             return Some(RepairCause::Diverged);
         }
         let still_lags = self.lags_at.is_some_and(|index| !has_run_until(index, facts));
-        // Under pressure, the repair must free memory and disk space, even if the lag will return.
+        // Ignore the pause if the waiting steps take much memory or disk space. The repair must then
+        // free that space, even if the worker will lag again.
         let is_pausing = status.pressure == Pressure::Low
             && self.lag_pacing.has_ended_within(self.lag_pacing.pause, facts.now());
         if still_lags && !is_pausing && !self.is_source_partial {
@@ -453,7 +470,8 @@ impl Follower {
         }
     }
 
-    /// Decides how a reconciliation continues that waits for the checkpoints.
+    /// Handles a reconciliation that waits for this follower's checkpoint or for the source's. Begins
+    /// the comparison, begins the repair, gives up, or keeps waiting.
     fn end_waiting(&mut self, status: LocalStatus<'_>, facts: Facts<'_>, actions: &mut Actions) {
         let Some(reconciliation) =
             self.reconciliation.as_mut().filter(|reconciliation| reconciliation.is_waiting())
@@ -487,7 +505,8 @@ impl Follower {
             return;
         }
         let lag = status.lag.of_entry(reconciliation.index);
-        // Until the leader shares its checkpoint, the leader's worker may be just as late.
+        // The lag counts only after the leader has shared its checkpoint. Before that, the leader's
+        // worker may be just as late as this worker.
         let is_overdue = since_shared.is_some() && lag >= status.pressure.repair_lag();
         let has_failed = reconciliation.lacks_checkpoint() && !is_coming;
         if is_overdue && !has_run_until(reconciliation.index, facts) {

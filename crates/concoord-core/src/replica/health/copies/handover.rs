@@ -1,8 +1,9 @@
-//! Which copy survives a change of the leader.
+//! Decides which replica's copy of the hosted objects survives a change of the leader.
 //!
-//! - A planned stop or handover waits a moment for a last comparison. So followers that differ are repaired
-//!   while the leader is still there, and a replica that starts again repeats no calls.
-//! - A leader that has diverged passes the role to a voter that has not, as far as anybody knows.
+//! - A planned stop or transfer of leadership waits briefly for a last comparison. So followers that
+//!   differ are repaired while the leader is still there. The comparison is also a checkpoint, so a
+//!   replica that starts again repeats no calls.
+//! - A leader that has diverged transfers leadership to a voter that is not known to have diverged.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,20 +14,20 @@ use super::shared_checkpoints::SharedCheckpoints;
 use super::{LocalStatus, has_no_usable_copy};
 use crate::replica::base::{Facts, Phase};
 
-/// How long a plan waits for the comparison.
+/// How long a planned stop or change of the leader waits for the last comparison.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often a diverged leader tries to hand over, and for how long.
+/// How often a diverged leader tries to transfer leadership, and after what time it stops trying.
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(500);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What an operator has asked for.
+/// A stop or a change of the leader that an operator has requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PlannedChange {
     Stop,
-    /// That voter must lead.
+    /// Transfer leadership to this voter.
     Lead(ReplicaId),
-    /// Any other voter must lead, so that it removes this replica.
+    /// Transfer leadership to any other voter, so that the new leader can remove this replica.
     Resign,
 }
 
@@ -34,16 +35,17 @@ pub(crate) enum PlannedChange {
 pub(super) enum DivergedLeaderAction {
     Wait,
     HandOver,
-    /// It must keep the role, and its copy wins.
+    /// Stay the leader, and treat this replica's objects as the correct ones from now on.
     Keep,
 }
 
 #[derive(Default)]
 pub(super) struct Handover {
     waiting: Option<WaitingPlan>,
-    /// When the last plan has ended its wait. Operators repeat their requests.
+    /// When a planned change last finished waiting. An operator's command repeats its request, and the
+    /// repetition must not wait for another comparison.
     last_end: Option<Duration>,
-    /// The last step of the worker before the last comparison.
+    /// The last step that was passed to the worker before the last comparison.
     compared_step: u64,
     diverged: Option<DivergedLeadership>,
 }
@@ -52,9 +54,10 @@ struct WaitingPlan {
     plan: PlannedChange,
     since: Duration,
     is_proposed: bool,
-    /// The index of its comparison, once that is applied.
+    /// The index of the comparison for which the change waits; `None` until that entry is applied.
     index: Option<u64>,
-    /// The voters that may still take part.
+    /// The voters whose result of the comparison is awaited. A voter is removed if its connection
+    /// breaks.
     voters: BTreeSet<ReplicaId>,
 }
 
@@ -64,7 +67,8 @@ struct DivergedLeadership {
 }
 
 impl Handover {
-    /// Lets a plan wait for a comparison, if that can change anything. Returns whether it waits.
+    /// Makes a planned change wait for a comparison, if a comparison is possible and useful. Returns
+    /// whether the change waits.
     pub(super) fn plan(&mut self, plan: PlannedChange, facts: Facts<'_>) -> bool {
         if let Some(waiting) = &mut self.waiting {
             if plan == PlannedChange::Stop {
@@ -92,7 +96,8 @@ impl Handover {
         true
     }
 
-    /// Returns true once for each plan that waits.
+    /// Returns whether a comparison must be proposed for the waiting change. Returns true only once per
+    /// change.
     pub(super) fn take_proposal_due(&mut self) -> bool {
         self.waiting.as_mut().is_some_and(|it| !std::mem::replace(&mut it.is_proposed, true))
     }
@@ -110,7 +115,8 @@ impl Handover {
         }
     }
 
-    /// Returns the plan once it need not wait any more.
+    /// Returns the planned change once its comparison has ended, has become impossible, or has timed
+    /// out.
     pub(super) fn take_due(
         &mut self,
         shared: &SharedCheckpoints,
@@ -139,7 +145,8 @@ impl Handover {
         self.waiting.take().map(|waiting| waiting.plan)
     }
 
-    /// This replica leads although it has diverged. The `sound` voters have reported no problem of their copy.
+    /// Decides what this replica does as a leader that has diverged. `sound` lists the voters whose
+    /// objects are believed to be correct.
     pub(super) fn lead_diverged(
         &mut self,
         sound: impl Iterator<Item = ReplicaId>,
@@ -153,7 +160,8 @@ impl Handover {
             return DivergedLeaderAction::Keep;
         }
         if !sound.iter().any(|id| facts.heard_within(*id, 2 * facts.config.heartbeat)) {
-            // A new leader may not have heard from all followers yet.
+            // Wait for a few heartbeats before giving up, because a new leader may not have heard from
+            // all followers yet.
             let has_listened = now >= diverged.since + 4 * facts.config.heartbeat;
             return if has_listened {
                 DivergedLeaderAction::Keep

@@ -1,5 +1,6 @@
-//! A *reconciliation* is what a follower does with one checkpoint that the leader shares: it compares its
-//! own copy with that checkpoint, repairs its copy from there, or does both.
+//! A *reconciliation* is what a follower does with one checkpoint that the leader shares: it compares
+//! its own copy with that checkpoint, repairs its copy from there, or does both. It begins with the
+//! leader's *summaries*: for each table, sums over the records, such as the sum of their checksums.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,7 +19,8 @@ use crate::reconcile::{
 use crate::replica::base::Actions;
 use crate::replica::events::{Action, StoreAction};
 
-/// A request or a question is repeated after this time.
+/// The follower sends its request or question to the leader again after this time, since messages may
+/// be lost.
 const REPEAT_AFTER: Duration = Duration::from_millis(500);
 
 pub(super) struct Reconciliation {
@@ -26,7 +28,7 @@ pub(super) struct Reconciliation {
     pub(super) index: u64,
     term: u64,
     stage: ReconciliationStage,
-    /// The summaries of the leader, and when they have arrived.
+    /// The summaries of the leader's tables, and the time of their arrival.
     summaries: Option<(Summaries, Duration)>,
     own: OwnCheckpoint,
     /// The number of the last question.
@@ -36,25 +38,27 @@ pub(super) struct Reconciliation {
 }
 
 enum ReconciliationStage {
-    /// It waits for the leader's summaries, and for the checkpoint of this replica.
+    /// The follower waits for the leader's summaries, and for its own checkpoint.
     Waiting,
     Comparing(Walking),
-    /// It waits until the store has finished its last write.
+    /// The repair waits until the store has finished its current write. No new checkpoint is written
+    /// meanwhile.
     Holding,
-    /// The store opens the tables to repair.
+    /// The store is opening a view of the tables that will be repaired.
     Opening,
     Repairing(Walking),
-    /// The store writes the repaired checkpoint, which has this state. Then it opens its tables.
+    /// The store is writing the repaired checkpoint, and then opens a view of its tables. The bytes are
+    /// the checkpoint's state outside of the records.
     Writing(Bytes),
 }
 
 enum Walking {
-    /// The thread of the store has the walk.
+    /// The store's thread is running a job of the comparison or repair.
     InStore,
     Asking(Walk, CopyQuestion),
 }
 
-/// The checkpoint of this replica at the index of the reconciliation.
+/// How far this follower has got with its own checkpoint at the index of the reconciliation.
 enum OwnCheckpoint {
     Unstored,
     Opening(WrittenKeys),
@@ -63,7 +67,7 @@ enum OwnCheckpoint {
     Used,
 }
 
-/// The end of a part of a reconciliation.
+/// The result of a finished stage of a reconciliation, on which the replica must act.
 pub(super) enum StageEnd {
     Compared(Vec<DifferentRecord>),
     Patched(Checkpoint),
@@ -89,7 +93,7 @@ impl Reconciliation {
         matches!(self.stage, ReconciliationStage::Waiting)
     }
 
-    /// Whether the store of this replica has yet to get the checkpoint.
+    /// Whether this follower's own checkpoint at the compared index is not stored yet.
     pub(super) const fn lacks_checkpoint(&self) -> bool {
         matches!(self.own, OwnCheckpoint::Unstored)
     }
@@ -102,7 +106,7 @@ impl Reconciliation {
         matches!(self.stage, ReconciliationStage::Writing(_))
     }
 
-    /// Returns when the leader's summaries have arrived.
+    /// Returns the time at which the leader's summaries arrived; `None` if they have not arrived.
     pub(super) fn shared_at(&self) -> Option<Duration> {
         self.summaries.as_ref().map(|(_, at)| *at)
     }
@@ -111,7 +115,8 @@ impl Reconciliation {
         self.summaries.get_or_insert((summaries, now));
     }
 
-    /// The store has a checkpoint at the index of the reconciliation, or that has ended as `partial`.
+    /// Opens a view of this follower's checkpoint at the index of the reconciliation, once the
+    /// checkpoint is stored or has ended as a `partial` checkpoint.
     pub(super) fn handle_checkpoint(
         &mut self,
         partial: Option<PartialCheckpoint>,
@@ -126,7 +131,8 @@ impl Reconciliation {
         }
     }
 
-    /// Begins the comparison if both checkpoints are there. Returns whether it has begun.
+    /// Begins the comparison if the leader's summaries and this follower's checkpoint are both
+    /// available. Returns whether the comparison has begun.
     pub(super) fn try_to_compare(
         &mut self,
         tolerated: &mut Tolerated,
@@ -146,7 +152,8 @@ impl Reconciliation {
         true
     }
 
-    /// Whether a repair is possible now: the leader's summaries have arrived, and a partial checkpoint was compared.
+    /// Whether a repair can begin. The leader's summaries must have arrived. If the leader's checkpoint
+    /// is partial, the follower must also have compared its own checkpoint with it.
     pub(super) fn can_repair(&self) -> bool {
         let Some((leader, _)) = &self.summaries else { return false };
         !is_partial(leader) || matches!(self.own, OwnCheckpoint::Compared(_))
@@ -162,7 +169,8 @@ impl Reconciliation {
         let is_source_partial =
             self.summaries.as_ref().is_some_and(|(leader, _)| is_partial(leader));
         match own {
-            // The worker will be patched, and has what was compared.
+            // A partial repair patches the running worker, not the store. So it starts from the
+            // compared view, which has the worker's objects.
             OwnCheckpoint::Compared(view) if is_source_partial => self.repair(view, actions),
             OwnCheckpoint::Unstored
             | OwnCheckpoint::Opening(_)
@@ -181,7 +189,8 @@ impl Reconciliation {
         self.run(Task::Advance(Walk::Repair(Box::new(repair)), None), actions);
     }
 
-    /// Opens the tables to repair once the store is idle, and repeats what may have been lost.
+    /// Opens the tables for a repair once the store is idle. Also repeats the last message to the
+    /// leader if that is due.
     pub(super) fn turn(&mut self, is_store_writing: bool, now: Duration, actions: &mut Actions) {
         if matches!(self.stage, ReconciliationStage::Holding) && !is_store_writing {
             self.stage = ReconciliationStage::Opening;
@@ -192,7 +201,7 @@ impl Reconciliation {
         }
     }
 
-    /// Sends the request or the question that lacks its answer.
+    /// Sends the unanswered question to the leader, or else a request for the leader's checkpoint.
     fn send(&mut self, now: Duration, actions: &mut Actions) {
         self.sent_at = now;
         let Self { index, questions: number, .. } = *self;
@@ -202,7 +211,8 @@ impl Reconciliation {
                 CopyMessage::Question { index, number, question: question.clone() }
             }
             ReconciliationStage::Waiting if self.summaries.is_none() => CopyMessage::Request(index),
-            // The own store may work for minutes, and the leader must keep its view meanwhile.
+            // This follower's store may work for minutes. The repeated request makes the leader keep
+            // its checkpoint open meanwhile.
             ReconciliationStage::Comparing(Walking::InStore)
             | ReconciliationStage::Holding
             | ReconciliationStage::Opening
@@ -233,7 +243,8 @@ impl Reconciliation {
         None
     }
 
-    /// Continues after a job of the store. A comparison that has ended returns what it `tolerated`.
+    /// Handles the result of a job of the store's thread. A finished comparison updates `tolerated`,
+    /// the records whose values are equal although their pickles differ.
     pub(super) fn handle_step(
         &mut self,
         step: WalkStep,
@@ -287,7 +298,8 @@ impl Reconciliation {
         actions.push(Action::Store(StoreAction::Run(Job::new(self.index, task))));
     }
 
-    /// Tells the leader that it need not keep its view for this replica.
+    /// Tells the leader that this follower no longer needs the checkpoint, and whether the follower's
+    /// objects now equal the leader's.
     pub(super) fn end(self, is_equal: bool, actions: &mut Actions) {
         let end = CopyMessage::End { index: self.index, is_equal };
         actions.send(self.source, PeerMessage::Copies(end));

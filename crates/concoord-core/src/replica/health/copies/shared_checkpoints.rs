@@ -16,36 +16,37 @@ use crate::replica::base::{Actions, Facts};
 use crate::replica::events::{Action, StoreAction};
 use crate::replica::readiness::ReportedProblems;
 
-/// How long a view stays open without a message. The store can't reuse space meanwhile. So on a disk
-/// that is nearly full, this is the limit of a whole reconciliation.
+/// How long the leader keeps a view of its store open without a message from the follower. The store
+/// can't reuse freed space while a view is open. So if the disk is nearly full, messages don't extend
+/// this time, and it limits the whole comparison or repair.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(15);
 
 const CHECKPOINTS_MAX: usize = 8;
 
 #[derive(Default)]
 pub(super) struct SharedCheckpoints {
-    /// By the indexes of their checkpoints.
+    /// The checkpoints that are shared with followers, by their log index.
     open: BTreeMap<u64, SharedCheckpoint>,
     participants: BTreeMap<ReplicaId, Participant>,
-    /// The last comparison after which each follower had the copy of this replica.
+    /// For each follower, the last comparison after which its objects were equal to this replica's.
     equal: BTreeMap<ReplicaId, Compared>,
     /// When the last comparison was proposed or applied.
     last_begun: Option<Duration>,
-    /// The last step before the last comparison that was applied.
+    /// The last step that was passed to the worker before the last applied comparison.
     last_step: u64,
 }
 
 #[derive(Clone, Copy)]
 struct Compared {
     index: u64,
-    /// The last step of the worker before it.
+    /// The last step that was passed to the worker before the comparison.
     step: u64,
 }
 
 struct SharedCheckpoint {
     compared: Compared,
     stage: SharingStage,
-    /// The followers that have not ended their reconciliation.
+    /// The followers that have not finished comparing with this checkpoint, or repairing from it.
     awaited: BTreeSet<ReplicaId>,
 }
 
@@ -58,11 +59,11 @@ enum SharingStage {
 /// A follower that reads a shared checkpoint.
 struct Participant {
     compared: Compared,
-    /// `None` while the thread of the store has it.
+    /// Answers the follower's questions; `None` while the store's thread is using it for an answer.
     reference: Option<Reference>,
-    /// The number of its last question.
+    /// The number of the follower's last question.
     number: u64,
-    /// The answer to that, since it may be lost.
+    /// The answer to the last question. It is kept because it may be lost, and must then be sent again.
     answer: Option<CopyAnswer>,
     shared_at: Duration,
     asked_at: Duration,
@@ -99,7 +100,8 @@ impl SharedCheckpoints {
         self.open.get(&index).is_some_and(|shared| matches!(shared.stage, SharingStage::Saving))
     }
 
-    /// Opens a view before the store gets the next checkpoint.
+    /// Opens a view of the checkpoint at `index` for the followers. This must happen before the store
+    /// gets the next checkpoint.
     pub(super) fn open_view(
         &mut self,
         index: u64,
@@ -129,7 +131,8 @@ impl SharedCheckpoints {
         self.open.insert(index, shared);
     }
 
-    /// A follower asks for the summaries of a checkpoint, or says that it still needs the view.
+    /// Handles a follower's request for the table summaries of the checkpoint at `index`. A follower
+    /// also repeats this request to keep the view open.
     pub(super) fn handle_request(
         &mut self,
         from: ReplicaId,
@@ -178,8 +181,8 @@ impl SharedCheckpoints {
         }
     }
 
-    /// Returns that follower as a participant at that checkpoint. Adds the follower if the checkpoint is
-    /// still shared.
+    /// Returns the state of the follower `id` as a reader of the checkpoint at `index`. Creates this
+    /// state if the checkpoint is still shared with the follower.
     fn participant(&mut self, id: ReplicaId, index: u64) -> Option<&mut Participant> {
         if self.participants.get(&id).is_none_or(|participant| participant.compared.index != index)
         {
@@ -236,29 +239,31 @@ impl SharedCheckpoints {
         }
     }
 
-    /// Whether that follower had the copy of this replica at that index or a later one.
+    /// Whether a comparison at `index` or later has left the follower `id` with the same objects as
+    /// this replica.
     pub(super) fn was_equal_since(&self, id: ReplicaId, index: u64) -> bool {
         self.equal.get(&id).is_some_and(|compared| compared.index >= index)
     }
 
-    /// Returns the one of these followers that has had the copy of this replica last.
+    /// Returns the follower among `ids` whose objects were most recently equal to this replica's.
     pub(super) fn last_equal(&self, ids: impl Iterator<Item = ReplicaId>) -> Option<ReplicaId> {
         let equal = ids.filter(|id| self.equal.contains_key(id));
         equal.max_by_key(|id| self.equal.get(id).map(|compared| compared.index))
     }
 
-    /// That follower has found that its copy differs.
+    /// Forgets that the follower `id` was equal, because it has reported a difference.
     pub(super) fn handle_difference(&mut self, id: ReplicaId) {
         self.equal.remove(&id);
     }
 
-    /// The copy of this replica counts from now on, although it is not the one that was compared.
+    /// Forgets which followers were equal. Call this when this replica's diverged objects are accepted
+    /// as correct, since the followers were compared with its earlier objects.
     pub(super) fn forget_equal(&mut self) {
         self.equal.clear();
     }
 
-    /// A follower that restarts repeats calls, and numbers its questions anew. So no open checkpoint is
-    /// shared with that follower any more.
+    /// Stops sharing the open checkpoints with a follower whose connection broke. The follower may have
+    /// restarted, and would then repeat calls and number its questions from the start.
     pub(super) fn peer_lost(&mut self, id: ReplicaId) {
         self.equal.remove(&id);
         self.participants.remove(&id);
@@ -283,7 +288,8 @@ impl SharedCheckpoints {
         let now = facts.now();
         let last_begun = *self.last_begun.get_or_insert(now);
         if !is_sound || !is_source(reported, facts) {
-            // A leader that has diverged may have to hand over to one of these.
+            // Drop all shared checkpoints. A leader still remembers which followers were equal, because
+            // after diverging, it may have to transfer leadership to one of them.
             let leads = facts.is_serving_leader();
             let equal = if leads { std::mem::take(&mut self.equal) } else { BTreeMap::new() };
             *self = Self { last_begun: Some(last_begun), equal, ..Self::default() };
@@ -317,9 +323,11 @@ impl SharedCheckpoints {
         is_due
     }
 
-    /// Whether a follower has steps that no comparison covers, or a partial checkpoint is due.
+    /// Whether a new comparison is useful: a reachable follower has not been found equal since the last
+    /// step, or a partial checkpoint is due.
     fn has_news(&self, status: LocalStatus<'_>, facts: Facts<'_>) -> bool {
-        // A checkpoint would only prolong the pause of an upgrade.
+        // Don't compare without a worker, or while an upgrade pauses calls: the checkpoint would
+        // prolong the pause.
         if !facts.machine.has_worker() || facts.machine.state().is_paused() {
             return false;
         }
@@ -327,7 +335,8 @@ impl SharedCheckpoints {
             return false;
         }
         let step = facts.machine.steps().last_step();
-        // Only a comparison makes a partial checkpoint, and a single replica needs those, too.
+        // While an object can't be saved, only a comparison creates a partial checkpoint. A replica
+        // needs partial checkpoints even if it has no followers.
         if status.cannot_save && step > self.last_step {
             return true;
         }

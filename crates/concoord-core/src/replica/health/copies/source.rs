@@ -1,7 +1,9 @@
-//! Whose copy the others compare theirs with, and take in a repair.
+//! Chooses the *source*: the member with which the others compare their hosted objects, and from which
+//! they are repaired.
 //!
-//! That is the leader's. But if its worker can't reach the present state, and no other voter's can take
-//! over, only a learner may have the result of a call that it has answered. Then the voters take its copy.
+//! The source is normally the leader. But the workers of the leader and of all other voters may fail at
+//! a call that a learner has already answered. Only the learner then has the result of that call, so
+//! the voters take the learner's objects.
 
 use concoord_protocol::view::{ReplicaId, Role};
 
@@ -10,13 +12,15 @@ use crate::peer::HealthProblem;
 use crate::replica::base::{Facts, Phase};
 use crate::replica::readiness::ReportedProblems;
 
-/// Whether this replica must share its checkpoints.
+/// Whether this replica must let other members read its checkpoints. That holds for the leader, and for
+/// a learner while the leader has no worker.
 pub(super) fn is_source(reported: &ReportedProblems, facts: Facts<'_>) -> bool {
     let is_learner = !facts.is_witness() && facts.view().role(facts.id()) == Some(Role::Learner);
     facts.is_serving_leader() || is_learner && lacks_worker(facts.serving_leader(), reported, facts)
 }
 
-/// Returns the other member whose copy this replica must have, if that can be used now.
+/// Returns the member with which this replica compares its objects, and from which it is repaired;
+/// `None` if no such member is usable now.
 pub(super) fn source(status: LocalStatus<'_>, facts: Facts<'_>) -> Option<ReplicaId> {
     if facts.phase != Phase::Joined || facts.is_witness() {
         return None;

@@ -78,7 +78,7 @@ fn replica_that_differs_from_the_leader_has_diverged_even_in_a_majority() {
     assert!(diverged(&mut test_replicas(&[&[5], &[5], &[5]]), &all).is_empty());
     assert_eq!(diverged(&mut test_replicas(&[&[5], &[5], &[6]]), &all), [2]);
     assert_eq!(diverged(&mut test_replicas(&[&[6], &[5], &[5]]), &all), [1, 2]);
-    // The third one is silent.
+    // The third replica reports no digest.
     assert_eq!(diverged(&mut test_replicas(&[&[5], &[6]]), &all), [1]);
 }
 
@@ -89,7 +89,7 @@ fn workers_are_compared_at_the_same_index() {
     assert!(diverged(&mut ahead, &all).is_empty());
     assert_eq!(ahead[0].check.verified_index(), 2);
 
-    // One that lags answers as soon as it has come so far.
+    // A replica that lags reports its digest as soon as its worker reaches the requested index.
     let mut behind = test_replicas(&[&[5, 5], &[5]]);
     assert!(diverged(&mut behind, &all).is_empty());
     assert_eq!(behind[0].check.verified_index(), 0);
