@@ -670,7 +670,7 @@ impl Replica {
         self.actions.move_to(actions);
     }
 
-    /// A test has moved the time of the whole cluster by so many milliseconds.
+    /// Records that a test has moved the time of the whole cluster by `offset_ms` milliseconds.
     pub const fn set_test_offset(&mut self, offset_ms: i64) {
         self.base.clock.set_test_offset(offset_ms);
     }

@@ -222,9 +222,9 @@ impl Membership {
         self.changes.returned(id);
     }
 
-    /// Returns the best other voter with objects to transfer leadership to: a healthy one that has
-    /// most of the log. A leaving voter is not eligible: two leaving replicas would transfer
-    /// leadership to each other for ever.
+    /// Returns the best other voter with objects to transfer leadership to: a healthy voter that has
+    /// most of the log. A leaving voter is not eligible: two leaving replicas would transfer leadership
+    /// to each other for ever.
     pub(crate) fn successor<'a>(
         &self,
         problems: &ReportedProblems,

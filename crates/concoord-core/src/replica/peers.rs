@@ -163,7 +163,7 @@ impl Peers {
     }
 
     /// Whether this joining replica can't tell yet if the peer belongs to the cluster of `-b`, or to
-    /// the one that has greeted it. A member of another cluster may have had its address.
+    /// the cluster that has greeted it. A member of another cluster may have had its address.
     fn must_ask_bootstrap_first(&self, hello: &PeerHello, facts: Facts<'_>) -> bool {
         let is_foreign = facts.config.greeted_by.is_some() && !is_of_greeting_cluster(hello, facts);
         facts.phase == Phase::Joining

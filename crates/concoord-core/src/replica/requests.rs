@@ -10,8 +10,8 @@
 //!    ([`PeerMessage::Forward`](crate::peer::PeerMessage::Forward)).
 //! 3. When the entry is committed, every replica applies it. The session table decides whether the
 //!    call runs ([`crate::machine::session`]).
-//! 4. So every replica with objects computes the reply. The one that the client is connected to
-//!    sends it.
+//! 4. So every replica with objects computes the reply. The replica that the client is connected to
+//!    sends the reply.
 //!
 //! Calls that only read do not use the log, see `reads`. Neither do the readers of events, see
 //! `events`. The leader expires the sessions of silent clients, see `session_activity`.

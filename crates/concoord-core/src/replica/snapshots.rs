@@ -70,7 +70,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The longest such pause.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// A witness also shortens its log once in so many ticks, a minute, so that deleted data leaves its disk.
+/// A witness also shortens its log each time this many ticks (one minute) have passed, so that deleted
+/// data leaves its disk.
 const WITNESS_TICKS: u64 = 3000;
 
 /// Maximum concurrent backups. Further clients must try again.
@@ -93,7 +94,7 @@ pub(crate) struct Snapshots {
     backups: Vec<Backup>,
     /// Since when a peer has waited for a snapshot.
     peer_waits_since: Option<Duration>,
-    /// A snapshot should include this entry, the last one that added a member or changed the code.
+    /// A snapshot should include this entry, the last entry that added a member or changed the code.
     preferred_index: u64,
     /// A snapshot must include this entry: this replica has continued alone before it.
     required_index: u64,
@@ -234,7 +235,7 @@ impl Snapshots {
 
 /// Checkpoints.
 impl Snapshots {
-    /// Counts an applied entry with so many commands and bytes.
+    /// Counts an applied entry with the given numbers of commands and bytes.
     pub(crate) const fn applied(&mut self, commands: usize, bytes: usize) {
         self.checkpoints.count(commands, bytes);
     }

@@ -139,9 +139,9 @@ impl Replica {
         view.go_solo(base.config().member.clone(), base.fork(cause, base.consensus.term() + 1));
         match base.consensus.go_solo(&view) {
             None => self.went_solo(view),
-            // Until the new view is persisted, this replica communicates with no other. One that saw
-            // the view would delete its state. If this replica then crashed, it would restart with the
-            // old view, which needs the deleted state.
+            // Until the new view is persisted, this replica communicates with no other. A replica that
+            // saw the view would delete its state. If this replica then crashed, it would restart with
+            // the old view, which needs the deleted state.
             Some(persist) => self.persist(persist),
         }
     }

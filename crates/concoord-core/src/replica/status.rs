@@ -58,7 +58,8 @@ impl Replica {
         self.base.consensus.applied_index()
     }
 
-    /// Returns the index of the stored checkpoint, if this leader has one that an archive may get.
+    /// Returns the index of the stored checkpoint, if this leader has a checkpoint that an archive may
+    /// get.
     #[must_use]
     pub fn index_to_archive(&self) -> Option<u64> {
         let is_sound = !self.has_wrong_state() && !self.base.view().is_provisional();
@@ -217,8 +218,8 @@ impl Replica {
         self.health.host_report(&self.copies, self.base.facts())
     }
 
-    /// Returns the time on which the clocks of the voters agree, milliseconds since 1970; `None` until this
-    /// replica has heard those of a majority.
+    /// Returns the time on which the clocks of the voters agree, milliseconds since 1970; `None` until
+    /// this replica has heard the clocks of a majority.
     #[must_use]
     pub fn agreed_ms(&self) -> Option<u64> {
         self.base.clock.agreed_host_ms()

@@ -2,45 +2,51 @@
 //!
 //! # Problem
 //!
-//! The time of the log never goes back. So one entry from a clock that is a month ahead would fire all
-//! timers of that month, and then stop the time until it has passed.
+//! The time in the log never goes back. So one entry from a clock that is a month ahead would fire all
+//! timers of that month, and the log's time would then stand still for a month.
 //!
 //! # Steps
 //!
-//! 1. Each clock is an *offset*: its wall clock time minus the local, monotonic time of this replica.
-//!    A right clock keeps its offset.
-//! 2. With the clocks of a majority of the voters, the median counts. Of two in the middle, the one counts
-//!    that is nearer to the last result. After a start, the time of the last entry stands in for that.
-//! 3. With fewer clocks, the last result stays. After a start, there is none. A replica that has become
-//!    the only voter keeps ignoring its overruled clock, until that jumps or the replica restarts.
-//! 4. If this replica's own clock is near the result, it is used instead: it has no delay.
+//! 1. Each clock is represented by an *offset*: its wall clock time minus the local, monotonic time of
+//!    this replica. The offset of a correct clock stays constant.
+//! 2. If the clocks of a majority of the voters are known, the result is their median. If two clocks
+//!    are in the middle, the clock nearer to the previous result is chosen. After a start, there is no
+//!    previous result, and the time of the last log entry is used for this choice.
+//! 3. If fewer clocks are known, the previous result stays; after a start, there is no agreed time yet.
+//!    A replica whose clock the majority has overruled keeps ignoring that clock even as the only
+//!    voter, until the clock jumps or the replica restarts.
+//! 4. If this replica's own clock is near the result, the own clock is used, because no network delay
+//!    distorts it.
 //!
 //! # Invariant
 //!
-//! While most clocks are right, the agreed time is never ahead by more than [`TOLERANCE_MS`]. It may be
-//! behind, if one of two clocks is behind by less than an outage has lasted. That only delays timers.
+//! While most clocks are right, the agreed time is never ahead by more than [`TOLERANCE_MS`]. The
+//! agreed time may be behind after an outage: if only two clocks are known, and one is behind by less
+//! than the duration of the outage, that clock is chosen. This only delays timers.
 
 use std::time::Duration;
 
-/// Clocks agree if they differ by at most this.
+/// Two clocks agree if they differ by at most this many milliseconds.
 const TOLERANCE_MS: u64 = 500;
 
 #[derive(Default)]
 pub(super) struct AgreedTime {
     offset_ms: Option<i64>,
-    /// The own clock when the clocks of a majority last counted, if they gave another time.
+    /// The offset of this replica's own clock, if the last majority of clocks disagreed with it.
     overruled_ms: Option<i64>,
-    /// The clocks of the last update. It keeps its memory.
+    /// The sorted offsets of the last update. This is a field only to reuse the allocation.
     sorted: Vec<i64>,
 }
 
-/// The offsets from which the time follows.
+/// The clocks from which the agreed time is computed, each as an offset from the local, monotonic time.
 pub(super) struct Clocks<I> {
     pub(super) own_ms: i64,
-    /// Those of the voters that are heard. They include this replica, if it is one.
+    /// The clock offsets of the voters with a recent health report, and of this replica if it is a
+    /// voter.
     pub(super) of_voters_ms: I,
     pub(super) voters: usize,
-    /// That of a clock which showed the time of the last entry when this replica started.
+    /// The offset of an imaginary clock that showed the time of the last log entry when this replica
+    /// started.
     pub(super) last_entry_ms: i64,
 }
 
@@ -63,13 +69,13 @@ impl AgreedTime {
         self.offset_ms = result.map(|it| if is_near_own(it) { clocks.own_ms } else { it });
     }
 
-    /// Returns the agreed time at that local time, milliseconds since 1970.
+    /// Returns the agreed time at the local time `now`, in milliseconds since 1970.
     pub(super) fn at(&self, now: Duration) -> Option<u64> {
         Some((now.as_millis() as u64).saturating_add_signed(self.offset_ms?))
     }
 }
 
-/// Returns the offset of a clock that shows `wall_ms` at that local time.
+/// Returns the offset of a clock that shows `wall_ms` at the local, monotonic time `at`.
 pub(super) fn offset_ms(wall_ms: u64, at: Duration) -> i64 {
     i64::try_from(wall_ms).unwrap_or(i64::MAX) - at.as_millis() as i64
 }
@@ -81,7 +87,8 @@ mod tests {
     const RIGHT: i64 = 1_700_000_000_000;
     const HOUR: i64 = 3_600_000;
 
-    /// Returns how far the result is ahead. The last entry is an hour old, and there are three voters.
+    /// Returns how many milliseconds the agreed time is ahead, if the clocks are ahead by `own` and
+    /// `others`. The last entry is an hour old, and there are three voters.
     fn agree(time: &mut AgreedTime, own: i64, others: &[i64]) -> Option<i64> {
         let of_voters_ms = others.iter().chain([&own]).map(|ahead| RIGHT + ahead);
         let last_entry_ms = RIGHT - HOUR;

@@ -75,7 +75,8 @@ impl Clock {
         was_paused
     }
 
-    /// Derives the agreed time from the clocks that are heard, of so many `voters`.
+    /// Derives the agreed time from the known clocks of the voters. `voters` is the number of all
+    /// voters.
     pub(super) fn agree(
         &mut self,
         offsets_ms: impl Iterator<Item = i64>,
@@ -186,9 +187,9 @@ impl Clock {
             .then(|| self.now.saturating_add(Duration::from_millis(remaining_ms)))
     }
 
-    /// Whether this leader must propose an entry that brings log time to the objects. `timer` is
-    /// when the next timer fires, `applied_ms` and `entry_ms` are the log times of the last applied
-    /// entry and of one that is proposed now.
+    /// Whether this leader must propose an entry that brings log time to the objects. `timer` is when
+    /// the next timer fires, `applied_ms` and `entry_ms` are the log times of the last applied entry
+    /// and of an entry that is proposed now.
     pub(crate) fn must_wake(&mut self, timer: Option<u64>, applied_ms: u64, entry_ms: u64) -> bool {
         // While a timer is set, also propose an entry every `LOST_MAX_MS`.
         let latest_ms = applied_ms.saturating_add(LOST_MAX_MS);

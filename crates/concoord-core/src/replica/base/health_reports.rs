@@ -1,10 +1,12 @@
-//! What the other members have said about their hosts.
+//! Keeps the latest health report of each other member.
 //!
-//! With each heartbeat interval, every member sends every other one a [`HealthReport`], which
-//! [overtakes](crate::peer::PeerMessage::is_urgent) entries and calls. It also sends a *tracer*, which does
-//! not. So the distance between the two shows how far a slow link is behind.
+//! In each heartbeat interval, every member sends a [`HealthReport`] to every other member. The report
+//! [overtakes](crate::peer::PeerMessage::is_urgent) queued entries and calls. The member also sends a
+//! *tracer*, a timestamp that waits in the queue like any ordinary message. The difference between the
+//! two timestamps shows how long ordinary messages wait on a slow link.
 //!
-//! A health report is no sign of life for [`Liveness`](super::Liveness): its sender may hear nothing.
+//! [`Liveness`](super::Liveness) does not count a health report as a sign of life, because the sender
+//! may be unable to receive any messages.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,18 +16,20 @@ use concoord_protocol::view::{ReplicaId, View};
 use super::agreed_time::offset_ms;
 use crate::peer::HealthReport;
 
-/// A health report counts for this time.
+/// A health report is forgotten this long after its arrival.
 const LIFETIME: Duration = Duration::from_millis(1500);
 
-/// A link is *congested* if ordinary messages are so far behind the health reports.
+/// A link is *congested* if ordinary messages arrive at least this much later than health reports.
 const CONGESTED: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(crate) struct HealthReports {
     heard: BTreeMap<ReplicaId, Heard>,
-    /// The health reports since the last turn. Only a turn knows the time: the process may have been paused.
+    /// The health reports that have arrived since the last turn. They get their arrival time in the
+    /// next turn, since the last known time is outdated if the process was paused.
     arrived: Vec<(ReplicaId, HealthReport)>,
-    /// When each member has sent its last tracer that has arrived, in its own local time.
+    /// For each member, the timestamp of the last tracer that has arrived, in the member's own local
+    /// time.
     tracers: BTreeMap<ReplicaId, Duration>,
 }
 
@@ -33,25 +37,26 @@ pub(crate) struct HealthReports {
 pub(crate) struct Heard {
     pub(crate) report: HealthReport,
     at: Duration,
-    /// When its worker has last made progress, or was not behind.
+    /// The last time at which the member's worker had made progress, or was not behind.
     pub(crate) advanced_at: Duration,
-    /// How far its ordinary messages are behind here.
+    /// How much later the member's ordinary messages arrive here than its health reports.
     pub(crate) backlog: Duration,
 }
 
 impl Heard {
-    /// Returns its wall clock time minus the local time here. The delay of the health report makes this too low,
-    /// and never too high.
+    /// Returns the member's wall clock time minus the local time of this replica. The network delay of
+    /// the health report can make the result too low, but never too high.
     pub(super) fn clock_offset_ms(&self) -> i64 {
         offset_ms(self.report.wall_ms, self.at)
     }
 
-    /// Returns how far the time that it uses is ahead of `agreed_ms` at least, at that local time.
+    /// Returns a lower bound for how many milliseconds the member's agreed time is ahead of
+    /// `agreed_ms`, which is this replica's agreed time at `now`.
     pub(crate) fn time_ahead_ms(&self, agreed_ms: u64, now: Duration) -> Option<i64> {
         Some(offset_ms(self.report.agreed_ms?, self.at).saturating_sub(offset_ms(agreed_ms, now)))
     }
 
-    /// Whether its messages wait for the link.
+    /// Whether the link from this member is congested, so that its ordinary messages arrive late.
     pub(crate) fn is_late(&self) -> bool {
         self.backlog >= CONGESTED
     }
@@ -66,14 +71,16 @@ impl HealthReports {
         self.tracers.insert(from, sent_at);
     }
 
-    /// A stream to or from that member broke. It may have died.
+    /// Forgets the reports of a member after a connection to or from it broke, because the member may
+    /// have died.
     pub(crate) fn forget(&mut self, id: ReplicaId) {
         self.arrived.retain(|(from, _)| *from != id);
         self.heard.remove(&id);
         self.tracers.remove(&id);
     }
 
-    /// Takes the new health reports of members, and forgets the old ones.
+    /// Stores the health reports that have arrived, and forgets expired reports and reports of
+    /// non-members.
     pub(super) fn turn(&mut self, view: &View, now: Duration) {
         for (from, report) in self.arrived.drain(..) {
             let traced_at = *self.tracers.entry(from).or_insert(report.sent_at);
@@ -94,16 +101,16 @@ impl HealthReports {
         self.heard.iter().map(|(id, heard)| (*id, heard))
     }
 
-    /// Whether messages to or from that member wait for the link.
+    /// Whether the link to or from the member `id` is congested, so that ordinary messages arrive late.
     pub(crate) fn is_congested(&self, id: ReplicaId) -> bool {
         self.of(id).is_some_and(|heard| heard.is_late() || heard.report.backlog >= CONGESTED)
     }
 }
 
-/// Whether a worker has been behind from one health report to the next, without any progress.
+/// Whether a worker is behind, and has made no progress between two of its replica's health reports.
 fn is_stalled(earlier: &HealthReport, later: &HealthReport) -> bool {
     let (Some(earlier), Some(later)) = (earlier.worker, later.worker) else { return false };
-    // One entry may have many steps.
+    // One entry may have many steps, so a finished step counts as progress too.
     let has_advanced = earlier.finished != later.finished || earlier.steps_run != later.steps_run;
     !has_advanced && !later.behind.is_zero()
 }

@@ -55,7 +55,7 @@ pub(crate) enum Exit {
 pub(crate) enum RejoinReason {
     /// The store does not contain what was written.
     StoreDamaged,
-    /// The store has other records than those of a majority.
+    /// The records in the store differ from the records of a majority of the voters.
     StoreDiffers,
 }
 

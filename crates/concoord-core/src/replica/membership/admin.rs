@@ -28,7 +28,8 @@ use crate::replica::readiness::{NotReady, text};
 /// After this many refused connections, no replica is at the address to be added.
 const REFUSALS_MAX: u32 = 3;
 
-/// After so many election timeouts, a chosen leader is given up. Calls wait during each attempt.
+/// The transfer of leadership to a chosen voter is given up after this many election timeouts, because
+/// calls wait during each attempt.
 const LEAD_TIMEOUTS_MAX: u32 = 3;
 
 /// The requests of the operators that are connected here.

@@ -1,4 +1,4 @@
-//! The changes of the members that the leader considers, and the next one that it proposes.
+//! The changes of the members that the leader considers, and the next change that it proposes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +15,8 @@ use crate::replica::readiness::{ReportedProblems, list};
 /// How fast a learner must catch up with the log to be promoted.
 const CATCH_UP_MAX: Duration = Duration::from_millis(200);
 
-/// A chosen leader may lack so many entries. Nothing is logged until it has them all.
+/// A voter that is chosen as the next leader may lack at most this many entries, because nothing is
+/// logged until it has them all.
 const CHOSEN_LAG_MAX: u64 = 1000;
 
 /// How long a leader keeps a request to join, or one of an operator, after it was last repeated.
@@ -275,7 +276,7 @@ impl Changes {
     }
 
     /// Whether a quorum needs a voter that is leaving. The leader then proposes no more calls: that
-    /// voter may have no room for them, and it must accept all earlier entries before the one that
+    /// voter may have no room for them, and it must accept all earlier entries before the entry that
     /// removes it.
     pub(super) fn is_leaving_voter_needed(&self, facts: Facts<'_>) -> bool {
         let view = facts.view();
@@ -351,7 +352,7 @@ impl Changes {
         None
     }
 
-    /// Raises the cluster version to the highest one that all members and joining replicas support.
+    /// Raises the cluster version to the highest version that all members and joining replicas support.
     fn version_raise(&self, facts: Facts<'_>) -> Option<Change> {
         let view = facts.view();
         let mut members = view.members.iter().map(|(member, _)| facts.latest(member));

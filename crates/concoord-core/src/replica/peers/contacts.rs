@@ -20,7 +20,8 @@ const FOUND_MAX: usize = 2 * MEMBERS_MAX;
 
 #[derive(Default)]
 pub(super) struct Contacts {
-    /// The addresses to join through: those of `-b`, and those that its names were resolved to.
+    /// The addresses to join through: the addresses given with `-b`, and the addresses to which their
+    /// host names were resolved.
     bootstrap: Vec<Address>,
     /// Replicas outside of the view that must receive messages: those that a joining replica asks,
     /// and members of a later view.

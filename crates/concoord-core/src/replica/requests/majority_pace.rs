@@ -1,12 +1,14 @@
-//! Keeps a leader from running ahead of the workers of the majority.
+//! Slows down a leader's hosted calls if the workers of most voters can't keep up with the leader's
+//! worker.
 //!
-//! If the leader dies, hosted calls wait until a follower has run all that is in the log. So while most
-//! workers are behind, the gate lets them have only a little work. One slow follower holds nothing back.
-//! Nor does a worker that stands still: it is like a dead one, and is repaired.
+//! If the leader dies, hosted calls wait until a follower has run all calls in the log. So while most
+//! workers are behind, the gate limits their unfinished work. A single slow follower slows nothing
+//! down. Nor does a worker that makes no progress at all: it is treated as dead, and is repaired.
 //!
-//! The majority may lack much more than that, such as after the return of a replica. Calls must not pause
-//! until it has caught up. So one passes for each two steps that it runs, and the backlog still shrinks.
-//! A turn of timers counts as one call.
+//! The majority may be far beyond that limit, for example after a replica has returned. Calls must not
+//! pause until the majority has caught up. So the gate then admits one call for every two steps that
+//! the lagging workers run, and their backlog still shrinks. An entry that fires a batch of timers
+//! counts as one call.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -19,22 +21,25 @@ use crate::peer::WorkerHealth;
 use crate::replica::base::Facts;
 use crate::replica::worker_lag;
 
-/// The work that the majority may lack, by the estimates for the worker of the leader.
+/// The most work by which the majority may be behind, measured as the estimated running time on the
+/// leader's worker.
 const WORK_MAX: Duration = BUDGET.saturating_mul(3);
 
-/// Beyond that, each step of the workers that are behind makes room for so many calls.
+/// While the majority is behind by more than `WORK_MAX`, the leader admits this many calls for each
+/// step that the lagging workers run.
 const CALLS_PER_STEP: f32 = 0.5;
 
 #[derive(Default)]
 pub(super) struct MajorityPace {
-    /// The running workers of the other voters, at the last tick.
+    /// The workers of the other voters at the last tick, without workers that have stalled.
     workers: BTreeMap<ReplicaId, WorkerHealth>,
     /// Whether the slowest worker of the fastest majority is behind.
     is_behind: bool,
-    /// What the leader has run, and that worker has not.
+    /// The work that the leader's worker has finished, and the slowest worker of the fastest majority
+    /// has not.
     lacking: VecDeque<Work>,
     sum: Duration,
-    /// How many calls may pass although it lacks too much.
+    /// How many calls may be admitted although the majority is too far behind.
     credit: f32,
 }
 
@@ -44,7 +49,7 @@ struct Work {
 }
 
 impl MajorityPace {
-    /// Call it at each tick.
+    /// Updates how far the majority is behind, from the health reports. Call this at each tick.
     pub(super) fn follow(&mut self, facts: Facts<'_>) {
         let earlier = std::mem::replace(&mut self.workers, running_workers(facts));
         let slowest = slowest_of_majority(&self.workers);
@@ -57,13 +62,15 @@ impl MajorityPace {
         if !self.lacks_too_much() {
             self.credit = 0.0;
         } else if earned > 0.0 {
-            // Unused credit must not add up to a burst.
+            // Limit the credit that is carried over, so that unused credit does not add up to a burst
+            // of calls.
             self.credit = self.credit.min(earned.max(1.0)) + earned;
         }
     }
 
-    /// Returns the mean number of steps of the workers that are behind. Those that are about level
-    /// overtake each other with each health report, so no single one can set the pace.
+    /// Returns how many steps the lagging workers have run since `earlier`, on average. Workers at
+    /// about the same position overtake each other with each health report, so no single worker can set
+    /// the pace.
     fn progress_since(&self, earlier: &BTreeMap<ReplicaId, WorkerHealth>) -> f32 {
         let behind =
             || self.workers.iter().filter(|(_, worker)| worker.behind >= worker_lag::BEHIND);
@@ -72,20 +79,24 @@ impl MajorityPace {
         steps.sum::<u64>() as f32 / behind().count().max(1) as f32
     }
 
-    /// The worker of the leader has run the calls up to that entry.
+    /// Records that the leader's worker has finished calls of this `cost`, up to the entry at
+    /// `last_index`.
     pub(super) fn add(&mut self, last_index: u64, cost: Cost) {
         self.lacking.push_back(Work { last_index, time: cost.share });
         self.sum += cost.share;
-        // A call and a turn of timers may have taken the same credit.
+        // The credit may become negative, because a call and a batch of timers may have been admitted
+        // on the same credit.
         self.credit = (self.credit - cost.calls as f32).max(-1.0);
     }
 
-    /// Whether a call may pass, beside those that the worker of the leader has not finished.
+    /// Whether one more call may be admitted, in addition to the calls that the leader's worker has not
+    /// finished.
     pub(super) fn has_room(&self, unfinished_calls: usize) -> bool {
         !self.lacks_too_much() || self.credit - unfinished_calls as f32 >= 1.0
     }
 
-    /// Estimates may be far too high. So they count only while the majority really is behind.
+    /// Whether the majority is too far behind. The estimated running times may be far too high, so they
+    /// count only while the health reports confirm that the majority lags.
     fn lacks_too_much(&self) -> bool {
         self.is_behind && self.sum >= WORK_MAX
     }
@@ -111,7 +122,8 @@ fn running_workers(facts: Facts<'_>) -> BTreeMap<ReplicaId, WorkerHealth> {
 fn slowest_of_majority(workers: &BTreeMap<ReplicaId, WorkerHealth>) -> Option<WorkerHealth> {
     let mut followers: Vec<_> = workers.values().copied().collect();
     followers.sort_by_key(|worker| Reverse(worker.finished));
-    // The slowest one never counts, so a single follower does not.
+    // Drop the slowest follower, which never sets the pace. So a single follower never slows the leader
+    // down.
     followers.pop();
     followers.get(followers.len() / 2).copied()
 }

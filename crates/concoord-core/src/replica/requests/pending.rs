@@ -114,7 +114,7 @@ impl PendingRequests {
     }
 
     pub(super) fn remove(&mut self, key: RequestKey) -> Option<PendingRequest> {
-        // Each reply looks for a cancellation, whose key would follow those of all calls.
+        // Each reply looks for a cancellation, whose key would follow the keys of all calls.
         let (last_key, _) = self.requests.last_key_value()?;
         if *last_key < key {
             return None;

@@ -91,7 +91,8 @@ pub(super) struct Window {
     is_full: bool,
     /// Replies that wait for that event.
     waiting: VecDeque<WaitingReply>,
-    /// The bytes that count against the budget: those of waiting results, and those of a full window.
+    /// The bytes that count against the budget: the bytes of waiting results, and the bytes of a full
+    /// window.
     charged: usize,
     turn: Turn,
     /// Reads that have not run yet.

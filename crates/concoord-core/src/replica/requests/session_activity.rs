@@ -111,9 +111,9 @@ impl SessionActivity {
         seen.map(|(session, _)| *session).collect()
     }
 
-    /// Starts to count the silence of all sessions now. A new leader does not know when they were
-    /// active. One that was paused does not know either, so any of them may be active whose
-    /// expiration it has proposed.
+    /// Starts to count the silence of all sessions now. A new leader does not know when the sessions
+    /// were last active. A leader that was paused does not know either, so even a session whose
+    /// expiration it has proposed may be active.
     pub(super) fn reset(&mut self, sessions: impl Iterator<Item = SessionId>, now: Duration) {
         self.last_contact = sessions.map(|session| (session, now)).collect();
         self.contested_index = self.expiring.values().copied().fold(self.contested_index, u64::max);

@@ -1,7 +1,8 @@
-//! When a leader proposes an entry for timers, and how many hosted timers that entry fires.
+//! Decides when a leader proposes an entry for timers, and how many hosted timers that entry fires.
 //!
-//! Each entry fires a few hosted timers that are due. Any further ones fire only in *turns*. The log has
-//! one unfinished turn at a time, so calls run between them.
+//! Each entry fires a few hosted timers that are due. If more are due, they fire in *turns*: extra
+//! entries that each fire a batch of timers. Only one turn is unfinished at a time, so calls run
+//! between the turns.
 
 use std::time::Duration;
 
@@ -12,35 +13,38 @@ use super::majority_pace::MajorityPace;
 use crate::format::entry::Command;
 use crate::replica::base::Proposing;
 
-/// A turn should take this long.
+/// The intended running time of a *turn*, which is one entry's batch of timers.
 const TURN_TIME: Duration = Duration::from_millis(50);
 
-/// The first turn fires at most this many timers, and each further turn grows at most by this factor.
-/// The next timers may be slower than the last ones.
+/// The first batch has at most this many timers, and each further batch is at most this many times as
+/// large as the previous batch. The growth is limited because the next timers may be slower than the
+/// previous timers.
 const GROWTH: u32 = 8;
 
-/// No turn fires more timers.
+/// The most timers that one entry's batch may fire.
 const COUNT_MAX: u32 = 500;
 
-/// Where the unfinished turn is.
+/// The state of the unfinished turn (batch of timers), if there is one.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum OpenTurn {
     #[default]
     None,
-    /// In the queue of proposals.
+    /// The turn's command waits in the queue of proposals.
     Queued,
-    /// In the log, in an entry up to this index.
+    /// The turn's command is in the log, at or before this index.
     Proposed(u64),
 }
 
 #[derive(Default)]
 pub(super) struct TimerTurns {
     open: OpenTurn,
-    /// The term of the open turn. An entry of an earlier term may never be committed.
+    /// The Raft term in which the unfinished turn began. The turn is forgotten in a new term, because
+    /// its entry may never be committed.
     term: u64,
-    /// The size of the last turn, if timers have been due ever since.
+    /// The number of timers in the last turn; `None` if there was a moment without due timers since
+    /// then.
     last_count: Option<u32>,
-    /// The mean time of the last timers.
+    /// The mean running time of the most recent timers.
     cost: Duration,
 }
 
@@ -49,7 +53,7 @@ impl TimerTurns {
         self.cost = timers.mean().unwrap_or(self.cost);
     }
 
-    /// Returns a command for an entry with that log time, if timers need one.
+    /// Returns the command that fires timers, if an entry with the log time `entry_ms` needs one.
     pub(super) fn next(
         &mut self,
         entry_ms: u64,
@@ -59,7 +63,7 @@ impl TimerTurns {
         let machine = parts.machine;
         let applied_ms = machine.state().clock_ms;
 
-        // The open turn ends when the worker has run it, or with its term.
+        // The unfinished turn ends when the worker has run it, or when the term changes.
         let finished = machine.steps().finished(parts.consensus.applied_index());
         if self.term != parts.consensus.term() {
             self.open = OpenTurn::None;
@@ -76,7 +80,7 @@ impl TimerTurns {
         if worker_due.is_some_and(|due| due <= entry_ms) {
             return Some(self.begin_turn());
         }
-        // A worker with overdue timers asks for the next millisecond.
+        // A worker that still has overdue timers reports the next millisecond as its due time.
         let has_overdue_timers = worker_due.is_some_and(|due| due <= entry_ms + 1);
         if may_begin_turn && !has_overdue_timers {
             self.last_count = None;
@@ -107,7 +111,8 @@ impl TimerTurns {
         }
     }
 
-    /// A test expects its timers to have fired once it has moved the clock.
+    /// Lets the next turn fire the largest batch of timers at once. A test that has moved the clock
+    /// expects all its due timers to have fired.
     pub(super) fn allow_full_turn(&mut self) {
         *self = Self { last_count: Some(COUNT_MAX), ..Self::default() };
     }

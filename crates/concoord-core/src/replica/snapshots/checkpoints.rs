@@ -25,7 +25,7 @@
 //! # Invariants
 //!
 //! - The store has the state after one entry, and that entry is a checkpoint.
-//! - No change is lost: those of an incomplete checkpoint are part of the next complete one.
+//! - No change is lost: the changes of an incomplete checkpoint are part of the next complete one.
 //! - The store gets checkpoints in order, one at a time, and only after the snapshot that they
 //!   continue.
 //! - Whether a replica stores a checkpoint affects no result. Only the entry does.
@@ -158,7 +158,7 @@ struct Schedule {
 
 /// When checkpoints are made.
 impl Checkpoints {
-    /// Counts an applied entry with so many commands and bytes.
+    /// Counts an applied entry with the given numbers of commands and bytes.
     pub(super) const fn count(&mut self, commands: usize, bytes: usize) {
         self.schedule.calls += commands;
         self.schedule.bytes += bytes + ENTRY_BYTES;
@@ -477,7 +477,8 @@ impl Checkpoints {
         writing + self.ready.iter().map(|ready| ready.bytes).sum::<usize>()
     }
 
-    /// Whether so many changes wait for the store that the replica must take no further calls.
+    /// Whether the changes that wait for the store exceed their limit, so that the replica must accept
+    /// no further calls.
     pub(super) fn is_full(&self) -> bool {
         let waiting = |bytes: fn(&Complete) -> usize| self.ready.iter().map(bytes).sum::<usize>();
         waiting(|it| it.bytes) > UNSTORED_BYTES_MAX

@@ -1,8 +1,8 @@
 //! A checkpoint at which the workers of this replica crash.
 //!
-//! A checkpoint loads the changed objects again, so it changes the order of their sets. A replica
-//! that skipped it would give other answers than one that completes it. But if an object crashes
-//! every worker that saves it, calls must continue: one of them may repair the object.
+//! A checkpoint loads the changed objects again, so it changes the order of their sets. A replica that
+//! skipped it would give other answers than a replica that completes it. But if an object crashes every
+//! worker that saves it, calls must continue: one of them may repair the object.
 //!
 //! 1. The worker stops at the checkpoint. The replica asks the other voters with objects how it has
 //!    ended there, again and again.

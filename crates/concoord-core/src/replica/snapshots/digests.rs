@@ -1,7 +1,7 @@
 //! Compares the stores of the replicas, so that a lost write is found.
 //!
 //! Each replica sends the others the digest of its last checkpoint: the sum of the hashes of all keys
-//! and versions. One that finds a majority of the voters agreeing on another digest discards its
+//! and versions. A replica that finds a majority of the voters agreeing on another digest discards its
 //! state, and copies theirs.
 //!
 //! Hosted objects must cost no member its place. So the digest covers only the table

@@ -2,26 +2,33 @@
 //!
 //! # Problem
 //!
-//! A quota counts the bytes of records. Their pages may take twice as much, and other files may share the
-//! disk. On a full disk, neither a lock nor a removal can be logged.
+//! A quota alone can't keep a disk from filling. It counts the bytes of records, but the store's pages
+//! may take twice as much, and other files may share the disk. On a full disk, neither a lock nor a
+//! removal can be logged.
 //!
 //! # Steps
 //!
-//! 1. Each replica compares the space that is left for its store with a *margin*, which is for the log, the
-//!    store's transactions, and the calls that are under way. Less than the margin asks for the refusal of
-//!    additions, and less than two thirds of it for that of all hosted writes.
-//! 2. It tells the leader, as long as it or the cluster refuses anything.
+//! 1. Each replica compares the space that is left for its store with a *margin*: space reserved for
+//!    the log, the store's transactions, and running calls. With less than the margin left, the replica
+//!    needs the cluster to refuse calls that add data. With less than two thirds of the margin, it
+//!    needs the cluster to refuse all hosted writes.
+//! 2. The replica reports this need to the other voters, and repeats the report while it needs a
+//!    refusal or the cluster refuses anything.
 //! 3. The leader proposes [`Command::Disks`] with the mildest refusal that satisfies a quorum. Silent voters
 //!    don't count, so one full disk of three causes a refusal only while another voter is down.
-//! 4. A replica with little free space asks for small checkpoints, and takes no entries while its store lags
-//!    by more than that size. So the log and the changes that are under way fit into the margin.
-//! 5. No checkpoint ends while a method hangs, so a *backlog* of log grows. Its limit is half of the space that
-//!    is still free, and so a third of what was free before. The operator may set a lower one. Beyond it, at the
-//!    leader or at too many others, the leader proposes only the verdict on that method. Calls wait, and none is
-//!    refused. Log time stands still, so no lease ends. While the stores write the backlog, the disks may look
-//!    full. So the first calls in the leader's queue are logged before a new refusal.
-//! 6. No checkpoint completes while an object can't be saved. Calls can't wait for that to end, since one of
-//!    them must change the object. They go on, and the *room* in the status warns of the growing log.
+//! 4. A replica with little free space asks for small checkpoints, and accepts no entries while its
+//!    store lags by more than one such checkpoint. So the log and the unstored changes fit into the
+//!    margin.
+//! 5. No checkpoint ends while a method hangs, so a *backlog* of log grows on the disk. The backlog may
+//!    take half of the space that is still free, which is a third of the space that was free before.
+//!    The operator may set a lower limit. If the backlog exceeds its limit at the leader, or at enough
+//!    others that no quorum has room, the leader proposes only the *verdict* that skips or keeps the
+//!    hanging call. Calls wait, and none is refused. Log time stands still, so no lease ends. While the
+//!    stores write the backlog afterwards, the disks may look full. So the first calls in the leader's
+//!    queue are logged before a new refusal takes effect.
+//! 6. No checkpoint completes while an object can't be saved. Calls can't wait for that to end, since
+//!    only a call can change the object. So calls continue, and the `room` in the status shrinks to
+//!    warn of the growing log.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,18 +43,21 @@ use crate::peer::PeerMessage;
 use crate::replica::base::{Actions, Facts};
 use crate::replica::events::DiskSpace;
 
-/// The default margin. On a small disk, it is three eighths of it.
+/// The default *margin*: the disk space reserved for the log and for unfinished writes. On a small
+/// disk, the margin is three eighths of the disk's size.
 const MARGIN_MAX: u64 = 256 << 20;
 
-/// A checkpoint should take at most this fraction of the free space. Three may be under way, each in the
-/// log, SQLite's WAL and the store, and pages may double their size.
+/// A checkpoint should take at most the free space divided by this number. Three checkpoints may be in
+/// progress, each with a copy in the log, in SQLite's WAL and in the store, and pages may double their
+/// size.
 const CHECKPOINT_DIVISOR: u64 = 32;
 const CHECKPOINT_BYTES_MIN: u64 = 4 << 20;
 
-/// A migration of up to this size fits into the margin. It may bring the method that deletes data.
+/// An upgrade may always migrate up to this many bytes, since they fit into the reserved margin. The
+/// upgrade may be needed on a full disk, to add a method that deletes data.
 const SMALL_COPY_BYTES: u64 = 4 << 20;
 
-/// A page of the store. Deleting a record rewrites one, however large the record is.
+/// The size of a page of the store. Deleting a record rewrites one page, however large the record is.
 const PAGE_BYTES: u64 = 4096;
 
 /// While the store writes a checkpoint, a changed byte may take two bytes of pages in the WAL and two in the store.
@@ -58,44 +68,45 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct Disks {
-    /// The last measurement; `None` without a data folder.
+    /// The last measurement of this replica's disk; `None` without a data folder.
     own: Option<DiskSpace>,
-    /// The last report of each other voter.
+    /// The refusal that each other voter has last reported as necessary for its disk.
     reports: BTreeMap<ReplicaId, Need>,
-    /// The last report of this replica.
+    /// The refusal that this replica has last reported to the others.
     reported: Need,
-    /// The last proposal of this replica.
+    /// The refusal that this replica has last proposed as the leader.
     proposed: Need,
-    /// When other members have last reported that their log is too long.
+    /// When each other member has last reported that the log waiting for its worker exceeds its limit.
     long_logs: BTreeMap<ReplicaId, Duration>,
     admission: Admission,
     is_own_log_growing: bool,
     own_needs: OwnNeeds,
-    /// Whether waiting calls have had their turn before a refusal. Then the next tick with a short log may
-    /// propose it, even if the log was too long in between. Otherwise it might never be logged.
+    /// Whether the calls that waited for a long log were proposed ahead of a pending refusal. If so,
+    /// the next tick with a short log may propose the refusal, even if the log was too long again in
+    /// between. Otherwise the refusal might be postponed for ever.
     have_calls_gone_first: bool,
 }
 
-/// What the disk of this replica has no space for, as its health sees it. A store that waits for space counts
-/// as a disk without room for writes.
+/// Which kinds of calls this replica's disk has no space for, as input for the replica's health. A
+/// store that waits for space counts as a disk without room for writes.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct OwnNeeds {
-    /// With an estimate for the changes that the store has yet to write.
+    /// The need, including an estimate of the space for changes that the store has yet to write.
     pub(crate) expected: Refusing,
-    /// Without that estimate.
+    /// The need according to the measured space alone, without changes that the store has yet to write.
     pub(crate) measured: Refusing,
 }
 
-/// Whether the backlog lets a leader propose calls.
+/// Whether a leader may propose calls, given the length of the log that waits for the workers.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Admission {
     #[default]
     Open,
     /// The log is too long, so calls wait.
     Closed,
-    /// It was too long, and the calls that have waited are next.
+    /// The log is short enough again, and the calls that have waited are proposed next.
     Reopening,
-    /// The same, and a refusal waits for them.
+    /// As `Reopening`, and a new refusal is held back until the waiting calls are proposed.
     DelayingRefusal,
 }
 
@@ -111,22 +122,26 @@ impl Disks {
         self.own = Some(space);
     }
 
-    /// That member's disk would fill unless these calls are refused.
+    /// Records that the disk of the member `from` would fill unless the cluster refuses the calls that
+    /// `refusing` names.
     pub(crate) fn handle_report(&mut self, from: ReplicaId, refusing: Refusing, now: Duration) {
         self.reports.insert(from, Need { refusing, at: now });
     }
 
-    /// That member needs the rest of its disk for verdicts.
+    /// Records that the log waiting for the worker of `from` is too long. That member needs its
+    /// remaining disk space for the entry that skips a hanging call.
     pub(crate) fn handle_long_log(&mut self, from: ReplicaId, now: Duration) {
         self.long_logs.insert(from, now);
     }
 
-    /// Whether a leader must keep the rest of the disks for verdicts.
+    /// Whether the leader must stop proposing calls, so that the disks keep space for the entry that
+    /// skips a hanging call.
     pub(crate) const fn is_log_too_long(&self) -> bool {
         matches!(self.admission, Admission::Closed)
     }
 
-    /// The first calls have left the queue, or it has none.
+    /// Records that the first waiting calls have left the queue of proposals, or that no calls were
+    /// waiting.
     pub(crate) const fn note_calls_moved(&mut self) {
         match self.admission {
             Admission::Open | Admission::Closed => {}
@@ -138,7 +153,8 @@ impl Disks {
         }
     }
 
-    /// Whether the log that waits for this replica's worker is too long, or half as long as the disk allows.
+    /// Whether the log that waits for this replica's worker exceeds its limit, or half of what the free
+    /// disk space allows.
     pub(crate) const fn is_own_log_growing(&self) -> bool {
         self.is_own_log_growing
     }
@@ -147,7 +163,8 @@ impl Disks {
         self.own_needs
     }
 
-    /// Returns the largest checkpoint that suits the free space; `None` if any size does.
+    /// Returns the most bytes that a checkpoint should have, given the free space; `None` if there is
+    /// no limit.
     pub(crate) fn checkpoint_bytes_max(&self) -> Option<usize> {
         let free = self.own?.free;
         CHECKPOINT_BYTES_MIN.max(free / CHECKPOINT_DIVISOR).try_into().ok()
@@ -162,7 +179,8 @@ impl Disks {
     }
 
     fn measured_needs(&self, store: StoreState<'_>) -> Refusing {
-        // The log counts as space that is left, but it shrinks only when the store can be written.
+        // A store that waits for space means a full disk, whatever the figures say. They count the
+        // log's space as available, but the log shrinks only when the store can be written.
         if self.own.is_some_and(|space| space.is_store_waiting) {
             return Refusing::Writes;
         }
@@ -210,21 +228,24 @@ impl Disks {
                 own.max(present) > Refusing::Nothing && now > self.reported.at + REPORT_INTERVAL;
             if is_due || own != self.reported.refusing {
                 self.reported = Need { refusing: own, at: now };
-                // Any of them may be the next leader.
+                // Tell all voters, because any of them may be the next leader.
                 actions.send_to_each(facts.other_voters_with_objects(), &PeerMessage::Disk(own));
             }
             return None;
         }
         let others = facts.view().voters().filter(|it| it.id != facts.id());
         let others = others.filter(|it| facts.is_reachable(it.id)).map(|voter| {
-            // A witness does not know what the cluster refuses, so it reports only a lack of space.
+            // A voter without a report is assumed to need the present refusal. A witness is assumed to
+            // have space: it does not know what the cluster refuses, and so reports only a lack of
+            // space.
             let unknown = if voter.witness { Refusing::Nothing } else { present };
             self.reports.get(&voter.id).map_or(unknown, |report| report.refusing)
         });
         let mut needs = Vec::from_iter(others.chain([own]));
         needs.sort_unstable();
         let needed = *needs.get(facts.view().voters().count() / 2)?;
-        // The command would wait with the calls, and then refuse them for a need that has passed.
+        // Propose no refusal while the log is too long. The command would wait together with the calls,
+        // and later refuse them for a lack of space that has passed.
         if self.is_log_too_long() {
             return None;
         }
@@ -247,7 +268,8 @@ fn status(space: DiskSpace, store: StoreState<'_>) -> DiskStatus {
     let unstored = store.unstored_bytes as u64;
     let stored: u64 = summaries.0.values().map(|table| table.bytes).sum();
     let pages_per_byte = (space.store as f64 / stored.max(1) as f64).max(1.0);
-    // One `clear` of a container is one transaction, which must fit beside the pages that it frees.
+    // Reserve space for clearing a built-in container. One `clear` is one transaction of the store,
+    // which must fit on the disk before the container's pages are freed.
     let clearing = summaries.0.get(TABLE).map_or(0, |table| {
         ((table.bytes as f64 * pages_per_byte) as u64).min(table.records * PAGE_BYTES)
     });
@@ -256,9 +278,11 @@ fn status(space: DiskSpace, store: StoreState<'_>) -> DiskStatus {
     let copyable = (left.saturating_sub(2 * third) as f64 / pages_per_byte) as u64;
     let mut room = left.saturating_sub(3 * third);
     if store.is_failing {
-        // This only warns. The log may be far larger than its changes, which then still fit.
+        // Lower only the reported `room`, as a warning, and refuse nothing. The log may be far larger
+        // than the changes that it causes, so the changes may still fit.
         let for_changes = SPACE_PER_CHANGED_BYTE * store.unsaved_log_bytes as u64;
-        // The log, the history and backups need space while the store writes those changes.
+        // Also reserve a third of the margin, because the log, the history and backups need space while
+        // the store writes these changes.
         room = room.min(space.free.saturating_sub(for_changes + third));
     }
     DiskStatus {

@@ -1,9 +1,10 @@
-//! Reads at followers: a leader lets the workers of other members run the hosted reads of a client that
-//! has asked for that.
+//! Lets a leader *delegate* hosted reads to the workers of other members, if the client has asked for
+//! that.
 //!
-//! The leader confirms the read as usual, and sends it with its own applied index. The member runs it once
-//! it has applied as much, so the read is linearizable. If the member fails or falls behind, the leader
-//! runs the read itself. A read that the member has not begun within a second goes elsewhere.
+//! The leader confirms the read as usual, and sends it to a member together with the leader's applied
+//! index. The member runs the read once it has applied that index, so the read is linearizable. If the
+//! member fails or falls behind, the leader runs the read itself. If the member has not begun a read
+//! within a second, the leader takes the read back, to run it elsewhere.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,15 +16,17 @@ use concoord_protocol::view::ReplicaId;
 use super::hosted::OpenRead;
 use crate::replica::base::HealthReports;
 
-/// A member whose oldest read has taken longer is slow. It gets further reads only if all members are slow.
+/// A member is *slow* if its oldest unanswered read has taken longer than this. A slow member gets
+/// further reads only if all members are slow.
 const SLOW: Duration = Duration::from_millis(200);
 
-/// A read that a member has not begun within this time is taken back, if it has a better place.
+/// The leader takes back a read that a member has not begun within this time, if the member has stalled
+/// or another member is free.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct Delegation {
-    /// The members that may get reads. A follower has none.
+    /// The members to which this leader may delegate reads. The map is empty at a follower.
     members: BTreeMap<ReplicaId, Member>,
     last_number: u64,
 }
@@ -48,13 +51,14 @@ pub(crate) struct Assignment {
 
 #[derive(Default)]
 struct Member {
-    /// The reads that it has not answered, by their numbers.
+    /// The delegated reads that the member has not answered, by their numbers.
     reads: BTreeMap<u64, SentRead>,
     bytes: usize,
     last_number: u64,
-    /// Since when it has had reads without answering any.
+    /// Since when the member has had delegated reads without answering any of them.
     silent_since: Option<Duration>,
-    /// Whether it has been silent for long, and runs no read. It gets none until it answers.
+    /// Whether the member has answered nothing for `BEGIN_TIMEOUT`, and is not running a read. It gets
+    /// no further reads until it answers.
     is_stalled: bool,
 }
 
@@ -68,7 +72,8 @@ impl Member {
         self.is_stalled || self.has_waited(now, SLOW)
     }
 
-    /// Whether its oldest read has taken longer than `time`. That may be one which was taken back.
+    /// Whether the member's oldest unanswered read has taken longer than `time`. If all its reads were
+    /// taken back, the time for which it has answered nothing counts instead.
     fn has_waited(&self, now: Duration, time: Duration) -> bool {
         let oldest = self.reads.values().next().map(|oldest| oldest.sent_at);
         oldest.or(self.silent_since).is_some_and(|since| since + time < now)
@@ -76,7 +81,8 @@ impl Member {
 }
 
 impl Delegation {
-    /// Chooses a member for a read, if any has room.
+    /// Chooses a member to run the read, and records the assignment; `None` if no member can take
+    /// another read.
     pub(crate) fn assign(
         &mut self,
         connection: ConnectionId,
@@ -86,8 +92,8 @@ impl Delegation {
         let able = self.members.iter_mut();
         let able =
             able.filter(|(_, member)| member.bytes < FORWARDED_BYTES_MAX && !member.is_stalled);
-        // Prefer a member that is not slow, then the one with the fewest reads, then the one that was
-        // used least recently.
+        // Prefer a member that is not slow, then the member with the fewest reads, then the least
+        // recently used member.
         let (id, member) = able.min_by_key(|(_, member)| {
             (member.is_slow(now), member.reads.len(), member.last_number)
         })?;
@@ -101,12 +107,14 @@ impl Delegation {
         Some(Assignment { member: *id, number })
     }
 
-    /// Returns the read that a member has answered.
+    /// Records that the member `by` has answered a delegated read, and returns the read; `None` if it
+    /// is no longer assigned to that member.
     pub(crate) fn end(&mut self, by: ReplicaId, number: u64, id: CallId) -> Option<ClientRead> {
         let member = self.members.get_mut(&by)?;
         member.silent_since = None;
         member.is_stalled = false;
-        // An earlier process of this replica may have used the same number for another read.
+        // Check the id too, because before a restart, this replica may have used the same number for
+        // another read.
         if member.reads.get(&number)?.read.call.id() != id {
             return None;
         }
@@ -119,7 +127,9 @@ impl Delegation {
         self.members.iter().filter(|(_, it)| !it.reads.is_empty()).map(|(id, _)| *id)
     }
 
-    /// Uses the `able` members from now on. Returns the others, and those whose answer seems to be lost.
+    /// Allows delegating reads to the `able` members. Returns the members whose reads must be taken
+    /// back: members that are no longer able, and members that have left a read unanswered for longer
+    /// than `limit`.
     pub(crate) fn follow(
         &mut self,
         able: &[ReplicaId],
@@ -134,8 +144,8 @@ impl Delegation {
         failed.map(|(id, _)| *id).collect()
     }
 
-    /// Takes back the reads that members have not begun in time. A member that is only busy keeps them
-    /// unless another one is free: long reads must not move to the leader.
+    /// Takes back the reads that members have not begun in time. A member that is merely busy keeps its
+    /// reads unless another member is free, because long reads must not end up at the leader.
     pub(crate) fn take_late(
         &mut self,
         health_reports: &HealthReports,
@@ -167,7 +177,7 @@ impl Delegation {
         late
     }
 
-    /// Takes back the reads of a member.
+    /// Stops delegating to the member `id`, and returns its unanswered reads.
     pub(crate) fn remove(&mut self, id: ReplicaId) -> impl Iterator<Item = ClientRead> + use<> {
         let reads = self.members.remove(&id).unwrap_or_default().reads;
         reads.into_values().map(|sent| sent.read)

@@ -1,5 +1,5 @@
-//! The confirmed reads that need the worker of this replica. Like logged calls, they wait in a
-//! [`FairQueue`] while it has enough of them.
+//! Holds the confirmed reads of hosted objects, which this replica's worker must run. Like logged
+//! calls, the reads wait in a [`FairQueue`] while the worker has enough reads to run.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::replica::requests::fair_queue::{Decision, FairQueue, Popped};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Asker {
     Client(ConnectionId),
-    /// The leader has delegated the read under this number.
+    /// The leader, which has passed a client's read to this replica under this number.
     Leader(ReplicaId, u64),
 }
 
@@ -41,9 +41,9 @@ struct RunningRead {
 /// The reads that leave the queue in one turn.
 #[derive(Default)]
 pub(crate) struct Dequeued {
-    /// The worker must run these now.
+    /// The reads that the worker must run now.
     pub(crate) to_run: Vec<HostedCall>,
-    /// These would end after their deadlines.
+    /// The reads that must be refused, because they would end after their deadlines.
     pub(crate) to_refuse: Vec<OpenRead>,
 }
 
@@ -51,7 +51,8 @@ pub(crate) struct Dequeued {
 pub(crate) struct HostedReads {
     arrived: VecDeque<OpenRead>,
     pub(crate) waiting: FairQueue<OpenRead>,
-    /// Reads in the worker, by their number there. They stay if their client disconnects.
+    /// The reads that the worker has received, by their number in the worker. A read stays here even if
+    /// its client disconnects.
     running: BTreeMap<u64, RunningRead>,
     pub(crate) cost: Cost,
     pub(crate) refused: u64,
@@ -66,7 +67,8 @@ impl HostedReads {
         !self.arrived.is_empty() || !self.waiting.is_unused()
     }
 
-    /// Takes the reads that need not wait. `logged` is the time of the logged calls in the worker.
+    /// Takes the reads that must run or be refused now. `logged` is the estimated running time of the
+    /// logged calls that are already in the worker.
     pub(crate) fn take(
         &mut self,
         machine: &mut Machine,
@@ -81,7 +83,8 @@ impl HostedReads {
                 let time = costs.time_of_read(&read.call, machine);
                 taken.to_run.push(self.start(read, time, machine));
             } else if self.waiting.get(id).is_some() {
-                // Each copy of a read needs its answer. This one enters the queue when the first has left.
+                // The client has sent this read again, and each copy needs an answer. This copy enters
+                // the queue once the first copy has left it.
                 self.arrived.push_back(read);
             } else {
                 let client = machine.state().client_name(&read.call);
@@ -108,7 +111,8 @@ impl HostedReads {
         taken
     }
 
-    /// Reads wait during the pause of an upgrade, since they must see the effects of the deferred calls.
+    /// Whether the worker can take another read. Reads also wait while an upgrade pauses calls, since
+    /// they must see the effects of the deferred calls.
     fn has_room(&self, machine: &Machine) -> bool {
         !machine.state().is_paused()
             && self.cost.share < BUDGET
@@ -129,14 +133,15 @@ impl HostedReads {
         numbered
     }
 
-    /// The worker has run the read with that number. Returns `None` if no read has this number.
+    /// Removes and returns the read with this `number`, which the worker has answered; `None` if no
+    /// read has this number.
     pub(crate) fn end(&mut self, number: u64) -> Option<OpenRead> {
         let RunningRead { read, cost } = self.running.remove(&number)?;
         self.cost -= cost;
         Some(read)
     }
 
-    /// Returns the first read that the worker has not answered.
+    /// Returns the number of the oldest read that the worker has not answered.
     pub(crate) fn oldest(&self) -> Option<u64> {
         self.running.first_key_value().map(|(number, _)| *number)
     }
