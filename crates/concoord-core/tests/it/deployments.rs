@@ -25,7 +25,7 @@ fn founders(seed: u64, count: usize) -> World {
     world
 }
 
-/// Starts a stopped node. One that has moved is no founder, and joins through all others.
+/// Starts a stopped node. A node that has moved is no founder, and joins through all others.
 fn start(world: &mut World, node: usize) {
     if !world.is_up(node) {
         let is_founder = world.founders.contains(&world.address(node));

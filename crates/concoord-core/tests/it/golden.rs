@@ -26,9 +26,9 @@
 //! | `show digests` | also prints the messages of the divergence check, and the digests of stores |
 //! | `show all` | also prints heartbeats and other periodic messages |
 //!
-//! The options are those of [`Options`]. In the output, `1 -> 2` is a message from replica 1 to
-//! replica 2, printed when it is sent. `5@1` is the entry with index 5 and term 1, and `call 1.2`
-//! is call 2 of session 1. A replica that has joined again with a new id is called `2'`.
+//! The options are the fields of [`Options`]. In the output, `1 -> 2` is a message from replica 1 to
+//! replica 2, printed when it is sent. `5@1` is the entry with index 5 and term 1, and `call 1.2` is
+//! call 2 of session 1. A replica that has joined again with a new id is called `2'`.
 
 mod cluster;
 mod describe;

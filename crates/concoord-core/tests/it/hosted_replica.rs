@@ -156,7 +156,7 @@ impl Harness {
         }
     }
 
-    /// Makes a call of that session on that connection, with so many bytes of arguments.
+    /// Makes a call of that session on that connection, with arguments of the given size.
     fn call(&mut self, at: usize, connection: u64, method: &str, bytes: usize) {
         let call = self.next_call(at, method, bytes);
         self.step(Event::Request(ConnectionId(connection), Request::Call(call)));

@@ -400,8 +400,8 @@ fn followers_that_elect_a_leader_do_not_advise_force_solo() {
     }
 }
 
-/// Forces a replica to continue alone after all others are gone, and restarts it. Its state must be
-/// the one that counts.
+/// Forces a replica to continue alone after all others are gone, and restarts it. Its state must become
+/// the cluster's state.
 fn force_solo_and_restart(world: &mut World, node: usize) {
     world.run_for(3 * SECOND);
     assert_done(&run_admin(world, node, AdminRequest::ForceSolo));

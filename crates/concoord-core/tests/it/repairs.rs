@@ -1,4 +1,6 @@
-//! Followers whose copies differ, or whose workers are slow or stuck. They stay members, and are repaired.
+//! Tests of followers whose objects differ from the leader's, or whose workers are slow or stuck. Such
+//! a follower stays a member, and is *repaired*: it takes the leader's state. *Noise* makes the
+//! simulated calls nondeterministic.
 
 use concoord_protocol::difference::DifferenceKind;
 use concoord_protocol::host::HostFault;
@@ -40,7 +42,8 @@ fn run_calls(world: &mut World, calls: usize) {
     world.wait_for(60 * SECOND, World::are_clients_done);
 }
 
-/// Checks that all replicas come to serve the same copy, and that clients have seen one history.
+/// Ends all faults. Then checks that all replicas end up serving equal objects, and that clients have
+/// seen one history.
 fn check_equal(world: &mut World) {
     world.heal();
     world.slowness.clear();
@@ -48,7 +51,8 @@ fn check_equal(world: &mut World) {
     world.has_unsaved_object = false;
     world.workers_crash = false;
     world.wait_for(120 * SECOND, World::are_clients_done);
-    // A restart or a repair repeats noisy calls, so the copies may differ again for a moment.
+    // Check twice: a restart or a repair repeats nondeterministic calls, so the objects may differ
+    // again for a moment.
     for _ in 0..2 {
         world.run_for(3 * SECOND);
         world.run_until(90 * SECOND, are_copies_equal);
@@ -205,7 +209,7 @@ fn follower_without_a_worker_keeps_its_vote_beside_an_object_that_cannot_be_save
     world.crash(3 - leader - slow, End::Killed);
     world.has_unsaved_object = true;
     world.pause_worker(slow, true);
-    // More than a follower keeps while it waits for a repair.
+    // Write more data than a follower would keep in memory while it waits for a repair.
     world.padding = 1 << 20;
     run_calls(&mut world, 250);
     assert_eq!(world.repairs(slow), 0);
@@ -245,7 +249,8 @@ fn fault(world: &mut World) {
     }
 }
 
-/// Whether the leader has run all calls. Otherwise a broken worker might be the only one that has.
+/// Whether all replicas are connected and have run all calls. Otherwise the test might break the only
+/// worker that has run a call.
 fn is_healthy(world: &World) -> bool {
     world.is_fully_connected() && world.has_converged()
 }
@@ -256,7 +261,7 @@ fn stored_difference_is_named_and_the_copy_of_the_leader_wins() {
         let mut world = noisy_cluster(seed, 3);
         let members = ids(&world);
         let leader = world.leader();
-        // The followers agree with each other.
+        // Only the leader's objects differ, so the two followers agree with each other.
         world.noise.insert(leader, Noise::Stored);
         run_calls(&mut world, 10);
         let followers = || (0..3).filter(|node| *node != leader);
@@ -301,12 +306,13 @@ fn follower_that_differs_hands_over_to_one_that_does_not() {
         let odd = world.follower();
         let sound = 3 - leader - odd;
         world.noise.insert(odd, Noise::Answered);
-        // No checkpoint succeeds, so no repair does.
+        // Let all checkpoints fail, so that the diverged follower can't be repaired.
         world.failed_checkpoints_percent = 100;
         run_calls(&mut world, 5);
         world.wait_for(10 * SECOND, |world| world.reason(odd).contains("diverged"));
         world.run_for(SECOND);
-        // It is elected only if the other one lacks an entry.
+        // With odd seeds, make the healthy follower miss an entry, so that the diverged follower is
+        // elected.
         if seed % 2 == 1 {
             world.sever(leader, sound);
             world.add_client(1);
@@ -361,7 +367,7 @@ fn follower_without_a_worker_keeps_its_vote() {
     let slow = world.follower();
     world.crash(3 - leader - slow, End::Killed);
     world.pause_worker(slow, true);
-    // More than a follower may keep in memory.
+    // Write more data than a follower may keep in memory.
     world.padding = 1 << 20;
     run_calls(&mut world, 400);
     assert!(world.repairs(slow) > 0);
@@ -385,7 +391,8 @@ fn leader_keeps_its_view_for_a_follower_whose_store_is_slow() {
     check_equal(&mut world);
 }
 
-/// The leader needs this follower, and so proposes no more calls.
+/// With two replicas, each commit needs the follower. So the leader proposes no more calls once the
+/// follower's log is too long, and the repair must happen without them.
 #[test]
 fn follower_whose_log_fills_its_disk_is_repaired() {
     let mut world = noisy_cluster(5, 2);
@@ -442,7 +449,8 @@ fn voters_take_the_copy_of_a_learner_that_alone_has_run_a_call() {
     }
 }
 
-/// Makes each worker of that replica crash, and waits until the replica has given up.
+/// Makes every worker of `node` crash, and waits until the replica reports that no worker can run its
+/// calls.
 fn make_stuck(world: &mut World, node: usize) {
     world.break_worker(node);
     let is_stuck = |text: &String| text.contains("each crashes at a call that has run before");
@@ -520,7 +528,8 @@ fn planned_stop_of_the_leader_first_repairs_the_followers() {
         world.wait_for(2 * SECOND, |world| !world.is_up(leader));
         repaired += count(&world, "different copy repaired");
     }
-    // A worker or a store of the simulation sometimes pauses.
+    // Not every follower is repaired in time, because the simulation sometimes pauses a worker or a
+    // store.
     assert!(repaired >= 12, "{repaired} of 16 followers were repaired");
 }
 
@@ -530,7 +539,7 @@ fn damaged_leader_overwrites_no_sound_copy() {
     for_seeds(name, &["rejoined with a new id", "different copy repaired"], damaged_leader);
 }
 
-/// The leader has lost a write of the noisy object, while a follower needs a repair.
+/// Simulates a leader whose store has lost a write of an object, while a follower needs a repair.
 pub(crate) fn damaged_leader(seed: u64) -> World {
     let mut world = noisy_cluster(seed, 3);
     let members = ids(&world);

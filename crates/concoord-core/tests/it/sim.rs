@@ -20,7 +20,7 @@ const SEEDS: u64 = 6;
 /// Enough runs for each expected event to occur.
 const SEEDS_FOR_ALL_EVENTS: u64 = 250;
 
-/// An event that excuses a failed check may occur once in so many runs. The limit is rounded up.
+/// An event that excuses a failed check may occur once in this many runs. The limit is rounded up.
 const SEEDS_PER_EXCUSE: u64 = 200;
 
 /// Returns the seeds of a scenario: `all` of them if `SIM_SEEDS` is set, and otherwise up to four.

@@ -1,4 +1,5 @@
-//! Hosts that are alive, but slow or wrong. They must be no worse than dead ones.
+//! Tests of hosts that are alive, but are slow, or have a broken link or a wrong clock. Such a host
+//! must harm the cluster no more than a dead host does.
 
 use concoord::Error;
 use concoord_protocol::call::Refusal;
@@ -22,7 +23,8 @@ const DAY_MS: i64 = 86_400_000;
 /// 4 Mbit/s.
 const SLOW_LINK: Link = Link::Slow { bytes_per_second: 500_000 };
 
-/// With its pauses, a worker then takes ten times as long.
+/// The value of `slowness` at which a simulated worker takes ten times as long as usual, including its
+/// random pauses.
 const TENTH_OF_THE_SPEED: u64 = 65;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,8 +86,8 @@ fn release_lock(world: &mut World, client: ClientId) {
     assert_eq!(count(world, "session expired"), 0);
 }
 
-/// Returns the longest time since `start` in which no call has returned, or in which an append has waited
-/// and none has returned. The clients may choose only reads for a while.
+/// Returns the longest time since `start` during which calls were waiting and none returned. Appends
+/// are also measured alone, because reads may return while all appends are stuck.
 fn longest_pause(world: &World, start: Time) -> Time {
     let of_any = longest_wait(world, start, |_| true);
     of_any.max(longest_wait(world, start, |kind| matches!(kind, Kind::Append(_))))
@@ -109,8 +111,8 @@ fn names(world: &World, node: usize) -> Vec<&'static str> {
     world.host_faults(node).iter().map(HostFault::name).collect()
 }
 
-/// Runs for this time, in which the leader must keep its role. One handover is allowed if the random pauses
-/// of the leader's worker have added up and made it slow.
+/// Runs the cluster for `time`, and checks that the leader does not change. One transfer of leadership
+/// is allowed if the random pauses of the leader's worker have added up and made it slow.
 fn run_without_needless_handover(world: &mut World, time: Time) {
     let end = world.now + time;
     let leader = world.leader();
@@ -127,10 +129,11 @@ fn run_without_needless_handover(world: &mut World, time: Time) {
     assert_eq!(world.term(), term + 1, "{:?}", world.notes);
 }
 
-/// Approximates the product's rule with the simulator's own figures: the worker is busy for half of its time,
-/// and takes three times as long for a step as another worker.
+/// Checks that the worker of `node` is really slow, by the simulator's own figures. This approximates
+/// the replica's rule: the worker is busy for half of the time, and takes three times as long for a
+/// step as another worker.
 fn assert_worker_is_slow(world: &World, node: usize) {
-    // The product averages over two seconds, and then waits for two more.
+    // The replica averages the load over two seconds, and then waits for two more.
     let period = 4 * SECOND;
     let all = [0, 1, 2].map(|node| world.recent_steps(node, period));
     let shortest = all.iter().filter_map(RecentSteps::mean_time).min().unwrap();
@@ -229,7 +232,7 @@ fn each_fault_is_named() {
         world.run_for(3 * SECOND);
         assert!((0..3).all(|node| world.host_faults(node).is_empty()));
         fault.cause(&mut world, leader);
-        // The receiver reports a link.
+        // A fault of a link is reported by the replica at the receiving end, not by the leader.
         let has_name = |world: &World, node| {
             names(world, node).contains(&name) && (node == leader) != name.ends_with("link")
         };
@@ -237,7 +240,7 @@ fn each_fault_is_named() {
     }
 }
 
-/// Makes four calls a second. Each waits 80 ms for the workers of some nodes.
+/// Makes four calls a second. During each call, pauses the workers of the chosen `nodes` for 80 ms.
 fn delay_calls(world: &mut World, seconds: i64, mut nodes: impl FnMut(&World) -> Vec<usize>) {
     let client = world.client();
     for item in 0..4 * seconds {
@@ -305,7 +308,8 @@ fn role_circles_only_once_in_minutes_if_each_leader_is_slow_under_a_heavy_load()
     }
 }
 
-/// The pause after a handover must not keep the role at a host that is slow in any role.
+/// After transferring leadership because of its load, a replica does not do so again for some minutes.
+/// This rule must not keep the leadership at a host that is slow as a follower too.
 #[test]
 fn slow_host_that_is_elected_during_its_pause_hands_over_again() {
     for seed in few_or_all_seeds(2, 10) {
@@ -334,7 +338,8 @@ fn large_call_on_a_slow_link_takes_the_time_of_its_transfer() {
         let term = world.term();
         world.links = (0..3).map(|node| (node, SLOW_LINK)).collect();
         if seed % 2 == 1 {
-            // The leader probes this follower with the large entry.
+            // After the broken connection, the leader probes this follower's log with an append that
+            // contains the large entry.
             world.break_stream(world.leader(), world.follower());
             world.crash(3 - world.leader() - world.follower(), End::Killed);
         }
@@ -353,7 +358,8 @@ fn large_call_on_a_slow_link_takes_the_time_of_its_transfer() {
         world
             .call(client, object("concoord.object.counter.Counter", "small"), "increment", vec![])
             .unwrap();
-        // A follower must first pass it to the leader.
+        // A call sent to a follower crosses a slow link twice, since the follower first forwards it to
+        // the leader.
         let transfers = if is_at_leader { 1 } else { 2 };
         let taken = world.now - start;
         assert!((13 * SECOND..transfers * 16 * SECOND).contains(&taken), "{seed}: {taken}");
@@ -442,7 +448,7 @@ fn repairs_of_a_host_that_stays_slow_become_rarer() {
     let mut world = three_hosts(0);
     let slow = world.follower();
     world.clients_follow_leader = true;
-    // Each step takes about a second there, and a call comes twice a second.
+    // Each step takes about a second at the slow follower, while the client makes two calls a second.
     world.slowness.insert(slow, 2000);
     let client = world.client();
     let mut repaired_at = Vec::new();
@@ -473,10 +479,12 @@ fn planned_stop_hands_the_role_to_the_fittest() {
     }
 }
 
-/// While its new worker starts, the leader lags and hands over. The client then repeats the read.
+/// A read ends the leader's worker. While the new worker starts, the leader lags and transfers
+/// leadership. The client then repeats the read at the new leader.
 #[test]
 fn read_that_ends_a_worker_does_not_follow_the_role_if_workers_start_slowly() {
-    // A crash needs a second one as proof. Until then, the read may reach each leader.
+    // A hang is proof at once, but a read must crash a replica's worker twice before it is refused.
+    // Until then, the read may reach each new leader.
     let failures = [(ReadFailure::Hang, 1), (ReadFailure::Crash, 6)];
     for (seed, (failure, ends_max)) in seeds(20).flat_map(|seed| failures.map(|it| (seed, it))) {
         let mut world = three_hosts(seed);

@@ -1,4 +1,4 @@
-//! Disks with little free space.
+//! Tests of replicas whose disks have little free space.
 
 use concoord::Error;
 use concoord_protocol::host::HostFault;
@@ -34,7 +34,8 @@ fn data_is_refused_exactly_while_no_running_quorum_has_space() {
             let (victim, end) = (world.random.below(3) as usize, any_end(&mut world));
             let free = [(); 3].map(|()| if world.random.chance(35) { LITTLE } else { MUCH });
             (0..3).for_each(|node| world.measure_disk(node, free[node]));
-            // The reports or the entry may be under way.
+            // Crash at a random moment, while the reports about the disks or the resulting entry may
+            // still be on their way.
             let time = world.random.below(SECOND / 20);
             world.run_for(time);
             world.crash(victim, end);
@@ -65,7 +66,8 @@ fn hosting_replicas(seed: u64, backlog_limit: u64) -> World {
     start_replicas(World::new(seed ^ 0xD15C_1000), seed, backlog_limit)
 }
 
-/// The disks have 300 MiB free. All replicas have that limit, but with odd seeds the leader has none.
+/// Starts three replicas whose disks have 300 MiB free. All get `backlog_limit`, except the leader if
+/// the seed is odd.
 fn start_replicas(mut world: World, seed: u64, backlog_limit: u64) -> World {
     world.durable = true;
     world.hosted = true;
@@ -110,7 +112,7 @@ fn pause_workers(world: &mut World, is_paused: bool) {
     (0..3).for_each(|node| world.pause_worker(node, is_paused));
 }
 
-/// All workers hang, and the backlog has reached its limit.
+/// The situation in which all workers hang, and the log that waits for them has reached its limit.
 struct Hang {
     client: ClientId,
     waiting: Submitted,
@@ -134,7 +136,8 @@ fn calls_wait_once_the_backlog_of_hanging_workers_exceeds_its_limit() {
         assert!(world.reason(world.leader()).contains("writes and timeouts wait"), "seed {seed}");
 
         pause_workers(&mut world, false);
-        // The stores may have the first checkpoint, or all changes.
+        // Crash at a random moment, when the stores may have written only the first checkpoint, or all
+        // changes.
         let time = world.random.below(SECOND / 10);
         world.run_for(time);
         for node in 0..3 {
@@ -149,7 +152,7 @@ fn calls_wait_once_the_backlog_of_hanging_workers_exceeds_its_limit() {
     }
 }
 
-/// The simulated disks don't fill, so half of their free space stays 40 MiB.
+/// The simulated disks always report 80 MiB free, so the limit of the waiting log stays at 40 MiB.
 #[test]
 fn backlog_may_take_half_of_the_free_space() {
     for seed in seeds(2) {
@@ -165,7 +168,8 @@ fn backlog_may_take_half_of_the_free_space() {
     }
 }
 
-/// A comparison is a checkpoint, so the stores would get the backlog before the waiting calls are logged.
+/// A comparison forces a checkpoint. A needless comparison would make the stores write all waiting
+/// changes before the waiting calls are logged.
 #[test]
 fn backlog_causes_a_comparison_only_if_another_worker_is_ahead() {
     for seed in seeds(2) {
@@ -266,7 +270,8 @@ fn leader_keeps_its_role_while_its_store_writes_the_backlog() {
     }
 }
 
-/// Reports enough free space, so that only the waiting store can cause a fault.
+/// Makes the store of `node` wait for space, while its disk reports enough free space. So only the
+/// waiting store can cause a fault.
 fn let_store_wait(world: &mut World, node: usize) {
     world.fill_disk(node);
     world.measure_disk(node, 300 << 20);

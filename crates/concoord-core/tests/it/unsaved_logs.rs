@@ -1,4 +1,5 @@
-//! Replicas that lag while an object can't be saved, and the log outgrows the memory.
+//! Tests of replicas that lag while an object can't be saved, so that the leader's log no longer fits
+//! into its memory.
 
 use concoord_protocol::limits::CHECKPOINT_LOG_BYTES_MAX;
 use concoord_protocol::value::Value;
@@ -35,7 +36,8 @@ fn new_world(seed: u64) -> World {
     world
 }
 
-/// Returns a cluster of three, and its replica that is down. With odd seeds, it also lacks the last checkpoint.
+/// Returns a cluster of three replicas with a long log, and the replica that is down. With odd seeds,
+/// that replica also lacks the last checkpoint.
 fn cluster_with_long_log(seed: u64) -> (World, usize) {
     let mut world = new_world(seed);
     cluster(&mut world, 3);
@@ -51,7 +53,7 @@ fn cluster_with_long_log(seed: u64) -> (World, usize) {
         world.crash(lagging, end);
     }
 
-    // The entries on disk have several terms.
+    // Restart the leader between the writes, so that the entries on disk have several terms.
     write_mebibytes(&mut world, 5);
     world.add_client(20);
     let leader = world.leader();

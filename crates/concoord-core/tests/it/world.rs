@@ -151,8 +151,8 @@ pub(crate) struct World {
     closing_streams: BTreeMap<u64, (usize, usize)>,
     checks: Checks,
     histories: Histories,
-    /// Iteration order of the sets after so many calls of an entry, and the node that reported it
-    /// first.
+    /// Iteration order of the sets after a given number of calls of an entry, and the node that
+    /// reported it first.
     iteration_orders: BTreeMap<(ClusterId, u64, usize), (usize, u64)>,
     disk_was_lost: bool,
     /// The index of the latest change of the members in the log of any replica.

@@ -38,7 +38,7 @@ impl Cluster {
     pub(super) fn ask_worker(&mut self, node: usize, action: WorkerAction) {
         let worker = &mut self.node(node).worker;
         match &action {
-            // The call to skip may be the one that crashes the worker, or wait in the queue.
+            // The call to skip may be the call that crashes the worker, or wait in the queue.
             WorkerAction::SkipUnit(number, _) => {
                 worker.crashing_call.take_if(|crashing| crashing == number);
                 for request in &mut worker.queue {

@@ -40,7 +40,7 @@ struct Client {
 }
 
 impl Client {
-    /// The greatest number below which all replies have arrived, except those of parked calls.
+    /// The greatest number below which all replies have arrived, except the replies of parked calls.
     fn acked(&self) -> u64 {
         let next = self.calls.len() as u64 + 1;
         self.open.difference(&self.parked).next().copied().unwrap_or(next)

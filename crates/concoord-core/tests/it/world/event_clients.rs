@@ -151,7 +151,7 @@ impl World {
         self.next_poll(number);
     }
 
-    /// Adds a client that makes so many calls of the map. Some are transactions that fail.
+    /// Adds a client that makes the given number of calls of the map. Some are transactions that fail.
     pub(crate) fn add_map_writer(&mut self, calls: usize) {
         let number = self.events.writers.len();
         let client = self.client_of(Workload::Writer(number));

@@ -21,7 +21,7 @@ pub(super) struct ListClient {
 }
 
 impl World {
-    /// Adds a client that makes so many calls, one after the other.
+    /// Adds a client that makes the given number of calls, one after the other.
     pub(crate) fn add_client(&mut self, calls: usize) {
         let number = self.list_clients.len();
         let client = self.client_of(Workload::List(number));

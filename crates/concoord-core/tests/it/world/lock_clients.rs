@@ -68,7 +68,7 @@ enum LockCall {
 }
 
 impl World {
-    /// Adds a client that tries so many times to acquire the lock.
+    /// Adds a client that makes the given number of attempts to acquire the lock.
     pub(crate) fn add_lock_client(&mut self, times: usize) {
         let number = self.lock_clients.all.len();
         let client = self.client_of(Workload::Lock(number));

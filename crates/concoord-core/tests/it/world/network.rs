@@ -23,7 +23,7 @@ const UNACKNOWLEDGED: Time = 5_000_000;
 
 const LARGE_PACKET_BYTES: usize = 1200;
 
-/// An urgent message may wait for so many bytes: a piece, and what the socket holds.
+/// An urgent message may wait for this many bytes: a piece, and what the socket holds.
 const AHEAD_OF_URGENT_BYTES: u64 = 48 << 10;
 
 /// A fault of the link on which a node sends.

@@ -266,7 +266,7 @@ impl World {
         }
     }
 
-    /// Replaces the disk of a stopped node by one that knows of no cluster.
+    /// Replaces the disk of a stopped node with a disk that knows of no cluster.
     pub(crate) fn replace_disk(&mut self, node: usize) {
         self.lose_disk(node);
         self.nodes[node].disk.rejoin.clear();

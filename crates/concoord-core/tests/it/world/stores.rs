@@ -229,7 +229,7 @@ impl World {
         self.schedule(self.now, SimEvent::Input(node, incarnation, Event::StoreFailed(error)));
     }
 
-    /// Tells a replica that its disk of 1 GiB has so many bytes free.
+    /// Tells a replica that its disk of 1 GiB has `free` bytes free.
     pub(crate) fn measure_disk(&mut self, node: usize, free: u64) {
         self.measure_disk_of_size(node, 1 << 30, free);
     }

@@ -26,7 +26,7 @@ pub(crate) struct UnitTimes {
     pub(crate) percent: u64,
     /// The range of their usual times.
     pub(crate) usual: std::ops::Range<Time>,
-    /// Each run takes from the usual time of its item up to so many times as long.
+    /// Each run takes from the usual time of its item up to this many times as long.
     pub(crate) factor: u64,
     /// Whether marks name their method, so that it gets penalties.
     pub(crate) names_method: bool,

@@ -228,7 +228,7 @@ impl World {
         ControlFlow::Continue(outcome)
     }
 
-    /// Replaces the objects by those of a dump.
+    /// Replaces the objects with the objects of a dump.
     pub(super) fn restore_dump(&mut self, node: usize, dump: &[u8]) {
         let slot = &mut self.nodes[node];
         let objects = &mut slot.worker.process.objects;

@@ -26,7 +26,7 @@ use super::unit_times::UnitTimes;
 use super::worker_process::{WorkerAnswer, WorkerProcess};
 use super::{SimEvent, Time, World};
 
-/// The socket to a process takes so many requests.
+/// The socket to a process buffers at most this many requests.
 const SOCKET_REQUESTS: usize = 8;
 
 /// A process reports its steps once they have taken this time.
@@ -130,7 +130,7 @@ impl Worker {
 /// What tests do.
 impl World {
     /// Makes the node's worker skip the next appends and return plausible results. Results of later
-    /// appends then differ from those of other replicas.
+    /// appends then differ from the results of other replicas.
     pub(crate) fn skip_appends(&mut self, node: usize, appends: u64) {
         self.has_diverged = true;
         self.appends_to_skip.insert(node, appends);
