@@ -359,7 +359,7 @@ impl Machine {
             Command::Wake => steps.send_internal(at, HostedStep::Wake),
             // The entry is only for the timers of built-in objects.
             Command::Fire(0) => {}
-            // Those of built-in objects were dropped in `begin`.
+            // The old events of built-in objects were dropped in `begin`.
             Command::DropOldEvents => steps.wake(at),
             Command::Fire(count) => steps.send_internal(at, HostedStep::Fire(count)),
         }
@@ -430,8 +430,9 @@ impl Machine {
         Position::after_entry(self.state.history_offset() + index)
     }
 
-    /// Returns the position up to which no replica can ever have other records. One that continues alone
-    /// may put calls in the place of a later entry, which is the empty one of a new leader.
+    /// Returns the position up to which no replica can ever have other records. A replica that
+    /// continues alone may put calls in the place of a later entry, which is the empty one of a new
+    /// leader.
     pub(crate) fn history_settled(&self) -> Position {
         self.history_after(self.last_index)
     }

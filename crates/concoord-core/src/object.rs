@@ -423,7 +423,7 @@ pub trait Restore {
     /// Encodes the whole state. Equal objects must return equal bytes.
     fn snapshot(&self) -> Vec<u8>;
 
-    /// Replaces the state by one that [`Restore::snapshot`] has encoded.
+    /// Replaces the state with a state that [`Restore::snapshot`] has encoded.
     ///
     /// # Errors
     /// If the bytes are invalid. The object is then unchanged.

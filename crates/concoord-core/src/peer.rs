@@ -199,8 +199,8 @@ pub enum HealthProblem {
     Slow,
     /// No worker can be started for its objects.
     NoWorker,
-    /// Its hosted objects have returned other results than those of the other replicas, so it must be
-    /// removed. Up to version 3.
+    /// The member's hosted objects have returned other results than the objects of the other replicas,
+    /// so the member must be removed. Used up to cluster version 3.
     Diverged,
     /// It needs a snapshot, which fits on its disk only in place of its state. From version 3 on.
     NoSpace,

@@ -230,7 +230,7 @@ impl Parent<'_> {
         true
     }
 
-    /// Returns the node, or the one that the path leads to.
+    /// Returns this node, or the descendant node to which the path leads.
     pub(crate) fn finish(&mut self) -> Option<Node> {
         if !self.place.path.is_empty() {
             return self.found.take();

@@ -170,7 +170,8 @@ impl Snapshot {
     }
 }
 
-/// Computes the digest of a snapshot from its bytes: first those of the state, then the others.
+/// Computes the digest of a snapshot from its bytes: first the bytes of the state, then the remaining
+/// bytes.
 pub struct Digest {
     state: Xxh3,
     object: Option<Xxh3>,

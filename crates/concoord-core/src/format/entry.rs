@@ -61,7 +61,8 @@ pub enum Command {
     Keep(Attempt),
     /// Penalize the method of a read that has hung, or has crashed workers.
     Penalize(Culprit),
-    /// As [`Command::Wake`], for at most so many of the hosted timers that entries have left.
+    /// As [`Command::Wake`], but fires at most this many of the due hosted timers that earlier entries
+    /// have not fired.
     Fire(u32),
     /// Refuse these calls from now on, because of the space on the disks.
     Disks(Refusing),

@@ -110,7 +110,7 @@ pub fn write(
     snapshot.content.dump().into_iter().try_for_each(|object| parts.push(object))
 }
 
-/// Writes a snapshot while it is received: first the bytes of the state, then those of the object.
+/// Writes a snapshot while it is received: first the bytes of the state, then the bytes of the object.
 /// It buffers at most 1 MiB.
 pub struct Writer<W> {
     parts: Parts<W>,
@@ -265,7 +265,7 @@ pub fn read(
 /// place.
 ///
 /// # Errors
-/// As for [`read`], and those of `take`.
+/// As for [`read`], or if `take` fails.
 pub fn read_in_parts(
     from: &mut impl Read,
     bytes_max: u64,

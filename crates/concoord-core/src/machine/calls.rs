@@ -35,7 +35,7 @@ use super::{
 pub(super) enum Target<'a> {
     /// A method of an object of this class.
     Method(FoundClass<'a>),
-    /// An operation. Only one that concerns the whole cluster may have no class.
+    /// An operation. Only an operation that concerns the whole cluster may have no class.
     Operation(Operation, Option<FoundClass<'a>>),
 }
 

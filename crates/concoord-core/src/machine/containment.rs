@@ -3,7 +3,7 @@
 //!
 //! | skipped units of a method | penalty |
 //! | --- | --- |
-//! | one that was slow | the short time limit |
+//! | one skip of a slow unit | the short time limit |
 //! | [`SKIPS_BEFORE_BLOCK`], and each further one | a block, each time twice as long |
 //!
 //! A penalty ends after [`PROBATION_MS`] without a further skip, or with an upgrade.
@@ -25,7 +25,8 @@ const PROBATION_MS: u64 = 600_000;
 const REST_MS: u64 = 10_000;
 const REST_AFTER_TIMEOUT_MS: u64 = 120_000;
 
-/// So many reads are remembered, so that their repetitions are refused, and don't count again.
+/// At most this many failed reads are remembered. A repetition of such a read is refused, and does not
+/// count against its method again.
 const READS_MAX: usize = 16;
 
 /// The limit for the blocks of operators. Each call is compared with them.

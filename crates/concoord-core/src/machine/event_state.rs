@@ -168,7 +168,8 @@ impl Events {
     /// Makes a built-in or embedded object publish, unless it does.
     pub(super) fn start_publishing(&mut self, object: ObjectName, client: u64) {
         if self.publishers.since(&object).is_none() {
-            // A position of its own tells the readers from now on from those of an earlier time.
+            // The new publisher takes its own position, which distinguishes its readers from the
+            // readers of an earlier publisher.
             self.publishers.add(object, client, self.built_in.next_position(), self.rules.limit);
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! # Problem
 //!
-//! An HTTP client may repeat a request at another gateway, or at one that was restarted. The two
+//! An HTTP client may repeat a request at another gateway, or at a gateway that was restarted. The two
 //! attempts then belong to different sessions, so the session table sees two different calls.
 //!
 //! # Steps

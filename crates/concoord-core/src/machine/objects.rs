@@ -67,7 +67,7 @@ impl Objects {
         self.instances.get(&id?).map(AsRef::as_ref)
     }
 
-    /// Whether the object exists. One that is only watched has an id, but does not.
+    /// Whether the object exists. An object that is only watched has an id, but does not exist.
     pub(super) fn exists(&self, id: Option<ObjectId>) -> bool {
         self.get(id).is_some()
     }
@@ -119,7 +119,7 @@ impl Objects {
         self.get(Some(id))?.removal_error()
     }
 
-    /// Whether objects of that class send changes. Those of hosted classes do.
+    /// Whether objects of that class send changes. Objects of hosted classes do.
     pub(super) fn sends_changes(&self, class: FoundClass<'_>) -> bool {
         class.is_hosted() || self.fresh(class.name()).is_some_and(|object| object.sends_changes())
     }
@@ -166,7 +166,7 @@ impl Objects {
         stored_objects::save(&mut self.instances, to);
     }
 
-    /// Replaces all objects by those of a checkpoint. After an error they are unchanged.
+    /// Replaces all objects with the objects of a checkpoint. After an error they are unchanged.
     pub(super) fn load(
         &mut self,
         from: Loading<'_>,

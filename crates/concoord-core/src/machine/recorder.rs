@@ -307,7 +307,8 @@ impl EndedSessions {
         self.by_id.insert(session, (origin, ending));
     }
 
-    /// Returns the same for any session. One that is open or unknown has [`Status::Done`].
+    /// Returns the origin and the status of any session. A session that is open or unknown has
+    /// [`Status::Done`].
     fn find(&self, state: &State, session: SessionId) -> (EncodedOrigin, Status<'static>) {
         let open = || (state.sessions.encoded_origin(session), Status::Done);
         self.by_id.get(&session).cloned().unwrap_or_else(open)

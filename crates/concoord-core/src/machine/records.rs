@@ -8,7 +8,8 @@ use serde::de::DeserializeOwned;
 use super::tracked::Tracked;
 use crate::error::RestoreError;
 
-/// The name of the table. Those of hosted classes contain a dot.
+/// The name of the state machine's own table. The table names of hosted classes contain a dot, so they
+/// can't collide with this name.
 pub(crate) const TABLE: &str = "machine";
 
 /// The kinds of records.

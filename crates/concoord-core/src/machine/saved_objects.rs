@@ -79,7 +79,7 @@ impl SavedObjects {
     /// whose keys begin with a byte.
     ///
     /// # Errors
-    /// Those of the records and of `take`, and if a record is invalid.
+    /// If a record can't be read or is invalid, or if `take` fails.
     pub fn visit<'a, E: From<RestoreError> + 'a>(
         &self,
         section: impl Fn(&str, u8) -> Records<'a, E>,
@@ -156,8 +156,8 @@ fn visit_object<E: From<RestoreError>>(
 struct Cursor<'a, E>(Peekable<Records<'a, E>>);
 
 impl<E> Cursor<'_, E> {
-    /// Returns the next record of an object, with the rest of its key. Skips those of earlier objects.
-    /// No encoded id is the beginning of another one.
+    /// Returns the next record of an object, with the rest of its key. Skips the records of earlier
+    /// objects. No encoded id is the beginning of another one.
     fn next_of(&mut self, id: &[u8]) -> Result<Option<(Bytes, Bytes)>, E> {
         let is_own = |key: &Bytes| key.get(1..=id.len()) == Some(id);
         let is_due = |key: &Bytes| is_own(key) || key.get(1..) < Some(id);

@@ -18,7 +18,7 @@
 //!    number runs. For a known number the client gets the recorded outcome, now or as soon as there
 //!    is one.
 //! 4. The outcome is stored until the client has acknowledged it. Each call acknowledges earlier
-//!    replies: all below `acked`, except those of *parked* calls. A parked call waits in its
+//!    replies: all below `acked`, except the replies of *parked* calls. A parked call waits in its
 //!    object, for example for a lock, and may end long after later calls. The list `received`
 //!    acknowledges its reply. An idle client sends `Request::Acknowledge` if it has received large
 //!    replies.
@@ -89,7 +89,7 @@ pub(crate) struct Sessions {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Session {
-    /// The client has received all replies below this number, except those of parked calls.
+    /// The client has received all replies below this number, except the replies of parked calls.
     acked: u64,
     /// The calls from `acked` on that were applied, and earlier calls that are parked, were parked,
     /// or are still in the worker.
@@ -274,7 +274,7 @@ impl Sessions {
             None if call.sequence < session.acked || call.sequence == 0 => {
                 Admission::Reply(Outcome::Refused(Refusal::Superseded))
             }
-            // Without this limit, a faulty client could fill the memory with records. One that
+            // Without this limit, a faulty client could fill the memory with records. A client that
             // keeps to its window never reaches it.
             None if call.sequence - session.acked > window => {
                 Admission::Reply(Outcome::Refused(Refusal::TooManyCalls))
@@ -457,7 +457,7 @@ impl Sessions {
 }
 
 impl Session {
-    /// Deletes the replies below `acked`, except those of parked calls.
+    /// Deletes the replies below `acked`, except the replies of parked calls.
     fn acknowledge(&mut self, acked: u64) {
         if acked <= self.acked {
             return;

@@ -40,7 +40,8 @@ impl State {
     }
 }
 
-/// Fits the state of a new cluster to its version. It began as one that fits both.
+/// Adapts the state of a new cluster to the cluster's version. The initial state suits both the old and
+/// the new versions.
 pub(super) fn fit_founded(state: &mut State, classes: &Classes) {
     limit_embedded(state, classes);
     if state.has_store() {

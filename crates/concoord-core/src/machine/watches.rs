@@ -2,7 +2,7 @@
 //! yet.
 //!
 //! A watcher requests the changes after the last step that it has received, and its call is parked
-//! while there are none. One that lags by 16,384 changes or 4 MiB gets a `WatchLostError`.
+//! while there are none. A watcher that lags by 16,384 changes or 4 MiB gets a `WatchLostError`.
 //!
 //! The machine does not see what a hosted method changes. So each call that is not read-only counts
 //! as a change before it runs, even if it then raises; timers and hooks don't count. The

@@ -6,7 +6,7 @@ use serde::ser::{self, Serialize, Serializer};
 
 use super::{Node, Parent, Place};
 
-/// Returns the node of a value, or the one that the path leads to.
+/// Returns the node of a value, or the descendant node to which the path leads.
 pub(crate) fn node(value: &(impl Serialize + ?Sized), place: Place<'_>) -> Option<Node> {
     value.serialize(Nodes(place)).unwrap_or_else(|Done(node)| node.map(|node| *node))
 }

@@ -12,8 +12,8 @@ pub const DEFAULTS: &str = "__defaults__";
 const MAP: &str = "concoord.object.map.Map";
 
 impl Call {
-    /// Returns this call without the names of zones and the lists of defaults; `None` if it has neither.
-    /// A call with a [`common`] value becomes one that is refused.
+    /// Returns this call without the names of zones and the lists of defaults; `None` if it has
+    /// neither. A call with a [`common`] value becomes a call that is refused.
     #[must_use]
     pub fn before_version_4(&self) -> Option<Self> {
         if common::is_in(self) {

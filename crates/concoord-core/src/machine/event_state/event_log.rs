@@ -53,7 +53,7 @@ pub(super) struct EventLog {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Numbering {
     last: u64,
-    /// The positions between the two of each pair may have been those of lost events.
+    /// Each pair delimits a range of positions at which events may have been lost.
     gaps: Vec<(u64, u64)>,
 }
 

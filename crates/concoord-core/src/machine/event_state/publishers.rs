@@ -4,7 +4,7 @@
 //!
 //! The log does not show who still reads. So each publisher counts for the client that has turned it
 //! on. Beyond the limit of the events, the client with the most bytes loses its oldest one. That ends
-//! all readers of the object, also those of other clients.
+//! all readers of the object, including the readers of other clients.
 //!
 //! An object also stops publishing when a client removes it. A new publisher takes a position of
 //! its own, so a position from an earlier period is never valid.
@@ -73,7 +73,7 @@ impl Publishers {
         self.insert(object, client, since);
     }
 
-    /// Removes publishers until they take at most so many bytes. Returns whether it has removed any.
+    /// Removes publishers until they take at most `limit` bytes. Returns whether it has removed any.
     pub(super) fn trim(&mut self, limit: u64) -> bool {
         let before = self.bytes;
         while self.bytes as u64 > limit

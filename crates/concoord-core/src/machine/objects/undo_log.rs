@@ -2,7 +2,7 @@
 //!
 //! The calls change their objects at once, and an undo log records how to take that back. All else
 //! waits for the commit: timers, what sessions hold, the replies to parked calls, and the changes for
-//! watchers. These then get the changes as those of one step.
+//! watchers. The watchers then get all changes as if one step had made them.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,7 +20,7 @@ use crate::machine::quota_rules;
 use crate::machine::state::State;
 use crate::object::{Object, ObjectEffect, TransactionPhase, Undo};
 
-/// The objects that a transaction may have changed. One that is removed and created again has
+/// The objects that a transaction may have changed. An object that is removed and created again has
 /// another id then.
 type UndoLog = BTreeMap<ObjectId, Touched>;
 

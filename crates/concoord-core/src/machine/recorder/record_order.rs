@@ -40,7 +40,7 @@ struct Held {
 
 #[derive(Clone, Copy)]
 enum Place {
-    /// A complete act inside of so many others.
+    /// A complete act that is nested in this many other acts.
     Depth(u8),
     /// The step with this number.
     Step(u64),

@@ -1,4 +1,5 @@
-//! A machine that starts from a checkpoint equals the one that wrote it, and continues alike.
+//! A machine that starts from a checkpoint equals the machine that wrote the checkpoint, and continues
+//! alike.
 
 use concoord_protocol::builtin::{class_names, interface};
 use concoord_protocol::call::IdempotencyKey;

@@ -29,7 +29,7 @@ use self::loaded_machines::{Saved, assert_same};
 use super::*;
 
 /// A machine, and the effects of the last entry. After each entry it is compared with a copy that
-/// starts from a snapshot, and with one that starts from a checkpoint.
+/// starts from a snapshot, and with a copy that starts from a checkpoint.
 struct Harness {
     make: fn() -> Machine,
     machine: Machine,

@@ -27,7 +27,7 @@ impl Disk {
         }
     }
 
-    /// Starts a segment of so many blocks, which is smaller than [`SEGMENT_BYTES`].
+    /// Starts a segment of the given number of blocks, which is smaller than [`SEGMENT_BYTES`].
     fn begin(&mut self, blocks: usize) {
         self.writer.begin((blocks * BLOCK) as u64);
         self.segments.push((self.writer.segment(), vec![0; blocks * BLOCK]));

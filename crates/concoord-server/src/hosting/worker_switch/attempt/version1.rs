@@ -13,7 +13,8 @@ impl Attempt {
         let (class, dump) = (worker.default_class(), worker.export(None));
         let migrated =
             MigratedProcess::run((spec, store.clone()), class, migration, Version::V1, dump);
-        // The leader aborts a pending upgrade in time, but not one that it has already committed.
+        // The leader aborts a pending upgrade in time, but not an upgrade that it has already
+        // committed.
         let limit = migration.timeout.saturating_add(spec.load_timeout);
         let late = |_| LoadError(format!("the migration did not end within {limit:?}"));
         Ok(Successor::Process(Box::new(timeout(limit, migrated).await.map_err(late)??)))
