@@ -99,7 +99,10 @@ pub enum ReplayError {
     Gap { last: u64, next: u64 },
     #[error("the log continues from a snapshot at {needed}, but the latest one is at {latest}")]
     MissingSnapshot { needed: u64, latest: u64 },
-    #[error("a hard state without a vote")]
+    #[error(
+        "the log is damaged: Raft's saved state lacks its vote. `concoord rebuild` sets the data \
+         folder aside: then start the replica with -b, or restore a backup if it was the only one"
+    )]
     MissingVote,
     #[error("invalid index {index} or term {term} in the log")]
     InvalidPosition { index: u64, term: u64 },

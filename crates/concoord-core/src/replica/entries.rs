@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use concoord_protocol::code::UpgradeError;
 use concoord_protocol::message::HostedCall;
 use concoord_protocol::unit::Block;
 use concoord_protocol::version::Version;
@@ -276,7 +277,11 @@ impl EntryEffects<'_> {
             }
             Effect::UpgradeAborted(error) => {
                 self.pass_calls();
-                let text = format!("upgrade aborted: {error}");
+                let text = if error == UpgradeError::Rehearsed {
+                    "the rehearsal of the upgrade found no problem, and changed nothing".to_owned()
+                } else {
+                    format!("upgrade aborted: {error}")
+                };
                 self.actions.note(Level::INFO, text);
                 self.actions.push(CodeAction::Abort.into());
             }

@@ -182,7 +182,7 @@ impl ReportedProblems {
 pub(crate) struct MissingVoters {
     /// The number of voters.
     pub(crate) voters: usize,
-    /// Those that can't be reached.
+    /// The voters that this replica can't reach.
     pub(crate) silent: Vec<Address>,
 }
 
@@ -192,7 +192,8 @@ impl fmt::Display for MissingVoters {
         let needed = voters / 2 + 1 + silent.len() - voters;
         write!(
             f,
-            "{} of {voters} replicas can't be reached ({}); calls continue when {needed} of them can",
+            "{} of {voters} replicas can't be reached from this replica ({}); calls continue when \
+             {needed} of them can be reached",
             silent.len(),
             list(silent)
         )

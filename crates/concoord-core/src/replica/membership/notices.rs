@@ -63,7 +63,10 @@ impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NewLeader(address, term) => write!(f, "new leader: {address} (term {term})"),
-            Self::QuorumLost(missing) => write!(f, "quorum lost: {missing}{FORCE_SOLO_ADVICE}"),
+            Self::QuorumLost(missing) => write!(
+                f,
+                "quorum lost: {missing}. This is normal while the replicas start{FORCE_SOLO_ADVICE}"
+            ),
             Self::QuorumRegained => f.write_str("quorum regained"),
             Self::ContactLost(address) => write!(f, "lost contact with {address}"),
             Self::ContactRegained(address) => write!(f, "regained contact with {address}"),

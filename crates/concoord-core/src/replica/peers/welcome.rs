@@ -209,7 +209,8 @@ fn refuse_other_classes(hello: &PeerHello, facts: Facts<'_>) -> Option<Welcome> 
         };
         let theirs = &hello.class;
         return Some(Welcome::Refused(format!(
-            "this cluster hosts {class}, not {theirs}: {advice}"
+            "this cluster hosts {class}, not {theirs}: {advice}. The two names are only the default \
+             classes, so both sides may also host other classes"
         )));
     }
     let is_joining = hello.view_id.is_none() && !hello.member.witness;
