@@ -252,6 +252,11 @@ impl Copies {
         self.follower.state_replaced();
     }
 
+    /// Ends the pause between the repairs of a worker that lags, so that a postponed repair begins.
+    pub(crate) fn end_lag_pause(&mut self) {
+        self.follower.end_lag_pause();
+    }
+
     pub(crate) fn set_members(&mut self, view: &View, me: ReplicaId, actions: &mut Actions) {
         self.divergence.set_members(view, me, actions);
         self.shared.set_members(view);

@@ -81,7 +81,7 @@ pub(super) struct Follower {
     /// keep all replicas busy.
     pacing: Pacing,
     /// The longer pause between repairs of a worker that lags. It applies only while the waiting steps
-    /// take little memory and disk space.
+    /// take little memory and disk space, and ends if a verdict waits for this worker.
     lag_pacing: Pacing,
     repair_count: u64,
     /// When the last repair of a stuck worker has ended.
@@ -109,6 +109,10 @@ impl Pacing {
         let pause = if is_repeated { 2 * self.pause } else { shortest };
         self.pause = pause.min(longest);
         self.last_end = Some(now);
+    }
+
+    fn is_pausing(&self, now: Duration) -> bool {
+        self.has_ended_within(self.pause, now)
     }
 
     /// Whether the last repair has ended less than `time` ago.
@@ -333,6 +337,10 @@ impl Follower {
         self.give_up(facts, actions);
     }
 
+    pub(super) fn end_lag_pause(&mut self) {
+        self.lag_pacing = Pacing::default();
+    }
+
     pub(super) fn state_replaced(&mut self) {
         let Self { source, pacing, lag_pacing, repair_count, worker_repaired_at, .. } =
             std::mem::take(self);
@@ -409,7 +417,11 @@ impl Follower {
         }
         if self.source.is_none() {
             self.repair = None;
-            self.lags_at = None;
+            // Remember a postponed repair for the next leader. If that leader's worker hangs, it shares
+            // no checkpoint at which this follower could measure its lag again.
+            if !self.lag_pacing.is_pausing(facts.now()) {
+                self.lags_at = None;
+            }
             self.awaits_comparison = false;
             return false;
         }
@@ -461,9 +473,9 @@ impl Follower {
         let still_lags = self.lags_at.is_some_and(|index| !has_run_until(index, facts));
         // Ignore the pause if the waiting steps take much memory or disk space. The repair must then
         // free that space, even if the worker will lag again.
-        let is_pausing = status.pressure == Pressure::Low
-            && self.lag_pacing.has_ended_within(self.lag_pacing.pause, facts.now());
-        if still_lags && !is_pausing && !self.is_source_partial {
+        let is_postponed =
+            status.pressure == Pressure::Low && self.lag_pacing.is_pausing(facts.now());
+        if still_lags && !is_postponed && !self.is_source_partial {
             Some(RepairCause::Lag)
         } else {
             None
