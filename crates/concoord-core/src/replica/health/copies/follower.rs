@@ -102,10 +102,12 @@ struct Pacing {
 }
 
 impl Pacing {
-    /// Records the end of a repair. Doubles the pause, up to `longest`, if the previous repair was
-    /// recent. Otherwise resets the pause to `shortest`.
-    fn record(&mut self, shortest: Duration, longest: Duration, now: Duration) {
-        let is_repeated = self.has_ended_within(self.pause + QUIET_TIME, now);
+    /// Records the end of a repair. Doubles the pause, up to `longest`, if this repair has begun soon
+    /// after the previous pause. Otherwise resets the pause to `shortest`. `taken` is the duration of
+    /// this repair.
+    fn record(&mut self, shortest: Duration, longest: Duration, taken: Duration, now: Duration) {
+        let began_at = now.saturating_sub(taken);
+        let is_repeated = self.has_ended_within(self.pause + QUIET_TIME, began_at);
         let pause = if is_repeated { 2 * self.pause } else { shortest };
         self.pause = pause.min(longest);
         self.last_end = Some(now);
@@ -304,9 +306,10 @@ impl Follower {
         );
         actions.note(Level::WARN, text);
         reconciliation.end(true, actions);
-        self.record_attempt(facts.now().saturating_sub(since), facts);
+        let taken = facts.now().saturating_sub(since);
+        self.record_attempt(taken, facts);
         if cause == RepairCause::Lag {
-            self.lag_pacing.record(LAG_PAUSE_MIN, LAG_PAUSE_MAX, facts.now());
+            self.lag_pacing.record(LAG_PAUSE_MIN, LAG_PAUSE_MAX, taken, facts.now());
         }
         self.repair_count += 1;
         if cause == RepairCause::StuckWorker {
@@ -379,7 +382,7 @@ impl Follower {
     /// as long as the time `taken` by the repair.
     fn record_attempt(&mut self, taken: Duration, facts: Facts<'_>) {
         let longest = PAUSE_MAX.min(4 * facts.config.compare_interval);
-        self.pacing.record(PAUSE_MIN, longest, facts.now());
+        self.pacing.record(PAUSE_MIN, longest, taken, facts.now());
         self.pacing.pause = self.pacing.pause.max(taken);
     }
 }
@@ -540,4 +543,22 @@ fn may_be_ahead(member: ReplicaId, facts: Facts<'_>) -> bool {
 /// Whether the worker has run all steps up to the entry at that index.
 fn has_run_until(index: u64, facts: Facts<'_>) -> bool {
     facts.machine.steps().finished(facts.consensus.applied_index()) >= index
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_doubles_after_a_long_repair_but_not_after_a_quiet_time() {
+        let mut pacing = Pacing::default();
+        let mut pause_after = |start, end| {
+            let taken = Duration::from_mins(end - start);
+            pacing.record(LAG_PAUSE_MIN, LAG_PAUSE_MAX, taken, Duration::from_mins(end));
+            pacing.pause
+        };
+        assert_eq!(pause_after(0, 5), LAG_PAUSE_MIN);
+        assert_eq!(pause_after(7, 12), 2 * LAG_PAUSE_MIN);
+        assert_eq!(pause_after(19, 24), LAG_PAUSE_MIN);
+    }
 }
