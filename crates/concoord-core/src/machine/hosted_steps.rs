@@ -288,6 +288,13 @@ pub(crate) struct StepResult {
 }
 
 impl StepResult {
+    /// Returns the approximate memory of this result, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        let outcome_bytes =
+            if let StepProgress::Ended(_, outcome) = &self.progress { outcome.size() } else { 0 };
+        size_of::<Self>() + outcome_bytes
+    }
+
     /// Returns what this adds to the digest of the answers.
     pub(super) fn hash(&self) -> u64 {
         AnswerHash::new(self.step.index, self.step.id, &self.progress).hash

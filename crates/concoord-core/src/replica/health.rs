@@ -45,7 +45,7 @@ use crate::replica::events::{Action, NamedStep};
 use crate::replica::readiness::{NotReady, Problem, ReportedProblems};
 use crate::replica::space::disks::OwnNeeds;
 use crate::replica::witness;
-use crate::replica::worker_lag::{self, Pressure, WorkerLag};
+use crate::replica::worker_lag::{self, WorkerLag};
 
 /// How often a replica reports a problem. A leader then also tries to transfer leadership.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
@@ -696,19 +696,6 @@ pub(crate) fn is_worker_full(verdicts: &Verdicts, copies: &Copies, facts: Facts<
         bytes > BACKLOG_BEFORE_REPAIR_BYTES_MAX
     } else {
         bytes > FOLLOWER_BACKLOG_BYTES_MAX
-    }
-}
-
-/// Classifies how much space the steps take that wait for the worker. `is_log_growing` says whether
-/// their log on disk is approaching its limit.
-pub(crate) const fn pressure(is_log_growing: bool, facts: Facts<'_>) -> Pressure {
-    let bytes = facts.machine.steps().bytes();
-    if bytes > UNFINISHED_BYTES_MAX / 2 * 3 {
-        Pressure::Critical
-    } else if bytes > UNFINISHED_BYTES_MAX / 2 || is_log_growing {
-        Pressure::High
-    } else {
-        Pressure::Low
     }
 }
 

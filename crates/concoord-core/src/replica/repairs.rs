@@ -8,12 +8,13 @@ use concoord_protocol::quota::Refusing;
 use concoord_store::{Checkpoint, StoreError};
 
 use super::Replica;
-use super::health::{CopyAction, FoundDifference, LocalStatus, PlannedChange, pressure};
+use super::health::{CopyAction, FoundDifference, LocalStatus, PlannedChange};
 use crate::machine::SkippedStep;
 use crate::raft::Committed;
 use crate::reconcile::FinishedJob;
 use crate::replica::base::Phase;
 use crate::replica::events::{Action, CodeAction, NamedStep, WorkerAction};
+use crate::replica::worker_lag::{Pressure, WaitingWork};
 
 impl Replica {
     /// Performs all due actions for comparing and repairing the hosted objects. Call this before the
@@ -24,7 +25,11 @@ impl Replica {
             let status = LocalStatus {
                 reported: health.reported(),
                 lag: health.lag(),
-                pressure: pressure(snapshots.disks().is_own_log_growing(), base.facts()),
+                pressure: Pressure::of(WaitingWork {
+                    step_bytes: base.machine.steps().bytes(),
+                    checkpoint_bytes: snapshots.queued_bytes(),
+                    is_log_growing: snapshots.disks().is_own_log_growing(),
+                }),
                 is_worker_stuck: health.is_worker_stuck(),
                 stored_index: snapshots.stored_index(),
                 unstored_index: snapshots.unstored_index(),

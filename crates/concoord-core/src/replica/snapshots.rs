@@ -458,6 +458,11 @@ impl Snapshots {
         self.checkpoints.bytes_max.unwrap_or(usize::MAX) / 2
     }
 
+    /// Returns the memory of the checkpoints that have collected behind a worker that lags.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.checkpoints.queued_bytes()
+    }
+
     /// Whether calls have made more changes than the disk should get at once.
     pub(crate) fn strains_disk(&self) -> bool {
         self.checkpoints.strains_disk()

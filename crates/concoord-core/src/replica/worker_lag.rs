@@ -9,20 +9,28 @@
 //! | 0.2 s | [`BEHIND`] | The worker is *behind*. Other replicas don't compare their load with its load. If most workers are behind, the leader admits calls at their pace | `fitness`, `majority_pace` |
 //! | 2 s | [`FAULT`] | The host has a fault. The replica transfers leadership, starts elections later than the others, and gets no delegated reads | `fitness` |
 //! | 3 s | [`NOT_READY`] | The replica sends its clients away, if another voter has no problem | `health` |
-//! | 3 s behind without progress | [`STALLED`] | The leader no longer slows calls down for this worker | `majority_pace` |
-//! | 10 s, or less if the waiting steps take much space | [`Pressure::repair_lag`] | A follower is *repaired*: it takes the leader's state. What counts is the lag of an entry at which the replicas compare their objects, so a worker that catches up is left alone | `copies::follower` |
+//! | any lag, and 3 s without a finished step | [`STALLED`] | The leader no longer slows calls down for this worker | `majority_pace` |
+//! | 10 s | [`Pressure::repair_lag`] | A follower is *repaired*: it takes the leader's state. What counts is the lag of an entry at which the replicas compare their objects, so a worker that catches up is left alone. The next such repair is postponed by 2 to 30 minutes, unless a call fails at the leader | `copies::follower` |
+//! | 1 s, if 32 MiB of steps or 64 MiB of checkpoints wait, or if their log fills the disk | [`Pressure::High`] | The same repair, which is not postponed by minutes | `copies::follower` |
+//! | any lag, if 96 MiB of steps wait | [`Pressure::Critical`] | The same repair, at most 0.5 s after the last one | `copies::follower` |
+//! | none, but a step, read or restore has waited for four times `--apply-timeout` | [`WorkerLag::overdue_for`] | As for [`NOT_READY`] | `health` |
 //!
 //! The reads of this replica run only in this worker, and not in the other workers. So the time spent
-//! on reads is *excused*: it is subtracted from the lag. Only the decision about a repair uses the full
-//! lag, because a repair must limit the memory of the waiting steps, whatever delays them.
+//! on reads is *excused*: it is subtracted from the lag. Two decisions use the full lag. A repair must
+//! limit the memory of the waiting steps, whatever delays them. And a worker that is behind reports no
+//! load ([`WorkerLag::is_behind`]), since it has not run the same steps as the others.
 //!
-//! A comparison with other workers can't detect that all workers hang, or that the only worker hangs.
-//! So the worker also has a plain timeout: see [`WorkerLag::overdue_for`].
+//! The last row is a plain timeout. A comparison with other workers can't detect that all workers hang,
+//! or that the only worker hangs.
+//!
+//! Only one rule counts entries instead of time: `fitness` compares the load of a restarted worker once
+//! that worker is near the others. That rule causes no action by itself.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use concoord_protocol::call::CallId;
+use concoord_protocol::limits::{UNFINISHED_BYTES_MAX, UNSTORED_BYTES_MAX};
 
 use crate::replica::base::Facts;
 
@@ -37,10 +45,22 @@ pub(crate) const FAULT: Duration = Duration::from_secs(2);
 /// move to another replica. With a smaller lag, the clients stay and wait.
 pub(crate) const NOT_READY: Duration = Duration::from_secs(3);
 
-/// A worker has stalled if it has been behind for this time, and has finished no step meanwhile.
+/// A worker has stalled if it has had any lag for this time, and has finished no step meanwhile.
 pub(crate) const STALLED: Duration = Duration::from_secs(3);
 
-/// How much memory and disk space is taken by the steps that wait for the worker.
+/// What has collected behind the worker.
+#[derive(Clone, Copy)]
+pub(crate) struct WaitingWork {
+    /// The memory of the steps that wait for the worker.
+    pub(crate) step_bytes: usize,
+    /// The memory of the checkpoints that wait for the worker. They also hold the changes of built-in
+    /// objects, which need no step.
+    pub(crate) checkpoint_bytes: usize,
+    /// Whether the log on disk is approaching its limit.
+    pub(crate) is_log_growing: bool,
+}
+
+/// How much memory and disk space is taken by the work that waits for the worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Pressure {
     Low,
@@ -51,6 +71,19 @@ pub(crate) enum Pressure {
 }
 
 impl Pressure {
+    pub(crate) const fn of(waiting: WaitingWork) -> Self {
+        if waiting.step_bytes > UNFINISHED_BYTES_MAX / 2 * 3 {
+            Self::Critical
+        } else if waiting.step_bytes > UNFINISHED_BYTES_MAX / 2
+            || waiting.checkpoint_bytes > UNSTORED_BYTES_MAX
+            || waiting.is_log_growing
+        {
+            Self::High
+        } else {
+            Self::Low
+        }
+    }
+
     /// Returns how far a follower's worker may lag at a comparison's entry before the follower is
     /// repaired.
     pub(crate) const fn repair_lag(self) -> Duration {

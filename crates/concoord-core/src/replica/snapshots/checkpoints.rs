@@ -61,6 +61,9 @@ use crate::replica::space::StoreState;
 /// A checkpoint that is not applied within this time is proposed again.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Approximate memory of a changed record, besides its key and value.
+const RECORD_BYTES: usize = 160;
+
 /// Approximate memory of an entry in the log, besides its commands.
 const ENTRY_BYTES: usize = 256;
 
@@ -116,6 +119,8 @@ struct Open {
     term: u64,
     state: CapturedState,
     changes: Changes,
+    /// Approximate memory of `changes`, and of the results that have arrived since.
+    bytes: usize,
     has_worker: bool,
     kind: CheckpointKind,
     /// The log since the one before, on disk.
@@ -216,6 +221,7 @@ impl Checkpoints {
             index,
             term,
             state,
+            bytes: memory_of(&changes),
             changes,
             has_worker,
             kind,
@@ -235,6 +241,7 @@ impl Checkpoints {
     pub(super) fn record(&mut self, number: u64, result: &StepResult) {
         for open in self.open.iter_mut().filter(|open| number < open.number) {
             open.state.late.push(result.clone());
+            open.bytes += result.size();
         }
     }
 
@@ -242,7 +249,9 @@ impl Checkpoints {
     /// has reported any yet.
     pub(super) fn record_events(&mut self, number: u64, machine: &mut Machine) {
         if let Some(open) = self.open.iter_mut().find(|open| number < open.number) {
-            open.changes.merge(machine.late_events());
+            let events = machine.late_events();
+            open.bytes += memory_of(&events);
+            open.changes.merge(events);
         }
     }
 
@@ -491,8 +500,22 @@ impl Checkpoints {
         before_each.chain([self.schedule.disk_bytes]).skip(1).sum()
     }
 
+    /// Returns the memory of the checkpoints that wait for the worker. The first of them does not count,
+    /// since it also waits at a worker that keeps up.
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.open.iter().skip(1).map(|open| open.bytes).sum()
+    }
+
     /// Whether calls have made more changes than the disk should get at once.
     pub(super) fn strains_disk(&self) -> bool {
         self.bytes_max.is_some_and(|max| self.unstored_bytes() > max)
     }
+}
+
+fn memory_of(changes: &Changes) -> usize {
+    let mut bytes = 0;
+    for (key, record) in changes.iter() {
+        bytes += RECORD_BYTES + key.len() + record.map_or(0, |record| record.value.len());
+    }
+    bytes
 }

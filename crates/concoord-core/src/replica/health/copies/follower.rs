@@ -94,7 +94,8 @@ struct PlannedRepair {
     since: Option<Duration>,
 }
 
-/// The pause after a repair, which grows while repairs follow each other.
+/// The pause after a repair, which grows while repairs follow each other. It is unrelated to
+/// [`Pace::Paused`], which means that no entries are applied during a repair.
 #[derive(Default)]
 struct Pacing {
     last_end: Option<Duration>,
