@@ -148,6 +148,12 @@ impl Consensus {
         (self.node.store().memory_start()..=self.last_index()).contains(&index)
     }
 
+    /// Whether the snapshot at that index is offered to the replicas with objects.
+    pub(crate) fn offers_snapshot_at(&self, index: u64) -> bool {
+        let offered = &self.node.store().offers.for_replicas.snapshot;
+        offered.as_ref().is_some_and(|(snapshot, _)| snapshot.index == index)
+    }
+
     /// The snapshot could not be captured.
     pub(crate) fn abandon_snapshot(&mut self) {
         self.node.mut_store().offers.withdraw(Audience::Replicas);

@@ -12,7 +12,7 @@
 //! A peer gets the last checkpoint and the log after it, so that needs no quorum. It waits for a
 //! newer one only if the members or the code have changed since.
 //!
-//! `version1` has what a replica does until the version of such a cluster is raised.
+//! `version1` has what a replica does until it has the first checkpoint after version 1.
 //!
 //! # States that can't be saved
 //!
@@ -88,7 +88,7 @@ pub(crate) struct Snapshots {
     summaries: Summaries,
     meter: UsageMeter,
     disks: Disks,
-    /// Only while the cluster has version 1.
+    /// The snapshot of version 1 that this replica has started from, until the store has a checkpoint.
     dump: Option<Dump>,
     schedule: SaveSchedule,
     backups: Vec<Backup>,
@@ -263,7 +263,6 @@ impl Snapshots {
     /// Begins the checkpoint after an entry that has added a member or raised the version.
     pub(crate) fn checkpoint_view(&mut self, at: (u64, u64), parts: &mut Capturing<'_>) {
         self.preferred_index = at.0;
-        self.dump = None;
         self.checkpoint(at, CheckpointKind::Ordinary, parts);
     }
 
@@ -365,13 +364,13 @@ impl Snapshots {
     pub(crate) fn handle_stored(
         &mut self,
         summaries: Summaries,
-
         parts: &mut Capturing<'_>,
     ) -> Option<StoreDigest> {
         // An offer that no peer has taken would keep the store from reusing space.
         parts.consensus.abandon_snapshot();
         let answers = self.checkpoints.written(parts)?;
         self.summaries = summaries;
+        self.dump = None;
         self.keep_log(parts);
         Some(StoreDigest::of(&self.summaries, answers))
     }
@@ -536,10 +535,10 @@ impl Snapshots {
             parts.consensus.offer_snapshot(Audience::Witnesses, position, snapshot);
         }
         let has_peer_asked = parts.consensus.take_snapshot_request(Audience::Replicas);
+        if has_peer_asked {
+            self.offer_dump_if_any(parts);
+        }
         if version1::has_dumps(parts.machine) {
-            if has_peer_asked {
-                self.offer_dump(parts);
-            }
             return;
         }
         self.checkpoints.turn(parts);

@@ -1,8 +1,9 @@
 //! Snapshots while the cluster has version 1, whose state is one dump.
 //!
 //! This release writes no dump. A replica keeps the dump that it has started from and the log after it, until
-//! the version is raised. The entry that raises it needs a majority, and a voter of that majority may lag
-//! behind the log. That voter then gets the dump.
+//! its store has the first checkpoint. Two things come before that checkpoint, and need a majority: the entry
+//! that raises the version, and the verdict on an old call that hangs. A voter of that majority may lag behind
+//! the log. That voter then gets the dump.
 
 use concoord_protocol::message::SnapshotId;
 
@@ -43,10 +44,12 @@ pub(super) fn reload(parts: &mut Capturing<'_>) {
 impl Snapshots {
     /// Offers the dump to the peers that lag. A peer that has joined after the dump can't use it, but a voter
     /// of that kind has a later state already.
-    pub(super) fn offer_dump(&mut self, parts: &mut Capturing<'_>) {
+    pub(super) fn offer_dump_if_any(&mut self, parts: &mut Capturing<'_>) {
         // The log lacks the change of the members by which this replica has continued alone.
         let usable = self.dump.clone().filter(|dump| dump.position.index >= self.required_index);
-        if let Some(Dump { position, snapshot }) = usable {
+        let Some(Dump { position, snapshot }) = usable else { return };
+        // A peer that can't use the dump keeps asking, and each offer sends a message to all peers.
+        if !parts.consensus.offers_snapshot_at(position.index) {
             self.offer(position, snapshot, parts);
         }
     }
