@@ -634,8 +634,7 @@ impl Machine {
         if !state.sessions.contains(call.session) {
             return Some(Outcome::Refused(Refusal::SessionExpired));
         }
-        // The client repeats a read that has ended a worker elsewhere, such as after a change of the leader.
-        if state.containment.counted_reads.contains(&call.id()) {
+        if self.has_read_ended_a_worker(call.id()) {
             return Some(Outcome::Refused(Refusal::ObjectCrashed));
         }
         if Operation::of(&call.method) != Some(Operation::GetOutcome) {
@@ -647,6 +646,12 @@ impl Machine {
             state.sessions.contains(first.session) || steps.with_deferred(state).next().is_some()
         };
         Some(state.idempotency_keys.outcome(state.client_name(call), call.idempotency_key, may_end))
+    }
+
+    /// Whether the log says that this read has hung or crashed the worker of any replica. Such a read may
+    /// return: its client repeats it after a change of the leader, or the leader takes it back from a follower.
+    pub(crate) fn has_read_ended_a_worker(&self, read: CallId) -> bool {
+        self.state.containment.counted_reads.contains(&read)
     }
 
     /// Turns a read of a hosted object into a request for the worker.

@@ -45,6 +45,8 @@ pub(crate) struct Dequeued {
     pub(crate) to_run: Vec<HostedCall>,
     /// The reads that must be refused, because they would end after their deadlines.
     pub(crate) to_refuse: Vec<OpenRead>,
+    /// The reads that must be refused, because they have hung or crashed a worker.
+    pub(crate) harmful: Vec<OpenRead>,
 }
 
 #[derive(Default)]
@@ -81,7 +83,7 @@ impl HostedReads {
             let id = read.call.id();
             if self.waiting.len() == 0 && self.has_room(machine) {
                 let time = costs.time_of_read(&read.call, machine);
-                taken.to_run.push(self.start(read, time, machine));
+                self.start(read, time, machine, &mut taken);
             } else if self.waiting.get(id).is_some() {
                 // The client has sent this read again, and each copy needs an answer. This copy enters
                 // the queue once the first copy has left it.
@@ -104,7 +106,7 @@ impl HostedReads {
             };
             match decision {
                 Decision::Refuse => taken.to_refuse.push(read),
-                Decision::Run(time) => taken.to_run.push(self.start(read, time, machine)),
+                Decision::Run(time) => self.start(read, time, machine, &mut taken),
             }
         }
         self.refused += taken.to_refuse.len() as u64;
@@ -119,18 +121,24 @@ impl HostedReads {
             && self.cost.bytes < HOSTED_READS_BYTES_MAX
     }
 
+    /// Adds a read that leaves the queue to `taken`. The log may have penalized the read while it waited
+    /// here, or while it was delegated.
     fn start(
         &mut self,
         OpenRead { asker, call }: OpenRead,
         time: Duration,
         machine: &mut Machine,
-    ) -> HostedCall {
+        taken: &mut Dequeued,
+    ) {
+        if machine.has_read_ended_a_worker(call.id()) {
+            return taken.harmful.push(OpenRead { asker, call });
+        }
         let cost = Cost::of(&call, time);
         let read = OpenRead { asker, call: call.clone() };
         let numbered = machine.hosted_read(call);
         self.cost += cost;
         self.running.insert(numbered.number, RunningRead { read, cost });
-        numbered
+        taken.to_run.push(numbered);
     }
 
     /// Removes and returns the read with this `number`, which the worker has answered; `None` if no

@@ -127,10 +127,13 @@ impl Requests {
                 None => self.hosted_reads.add(OpenRead::of_client(connection, call)),
             }
         }
-        let Dequeued { to_run, to_refuse } =
+        let Dequeued { to_run, to_refuse, harmful } =
             self.hosted_reads.take(machine, &self.costs, now, self.gate.logged.time);
         for read in to_refuse {
             self.end_read(read, Outcome::Refused(Refusal::Cancelled), machine, actions);
+        }
+        for read in harmful {
+            self.end_read(read, Outcome::Refused(Refusal::ObjectCrashed), machine, actions);
         }
         if !to_run.is_empty() {
             // No read sees an earlier time than the writes before it.
