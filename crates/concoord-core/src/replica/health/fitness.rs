@@ -46,8 +46,12 @@ const LIGHT_LOAD_TIME: Duration = Duration::from_secs(10);
 
 /// After a replica has transferred leadership because of its load, it does not do so again for this
 /// time. Leading may itself cause the higher load, for example under a CPU quota. Without this pause,
-/// leadership would then move from replica to replica for ever.
+/// leadership would then move from replica to replica for ever. The pause ends if the load is too high
+/// at the follower too, since the load then does not come from leading.
 const HANDOVER_PAUSE: Duration = Duration::from_mins(10);
+
+/// For this time after a transfer of leadership, the average load of a worker may still come from leading.
+const LOAD_AFTER_LEADING: Duration = Duration::from_secs(10);
 
 /// A worker has caught up if it is at most this many entries behind the fastest worker. A slow worker
 /// never catches up exactly.
@@ -150,8 +154,14 @@ impl Excess {
         self.heavy_since = if is_heavy { self.heavy_since.or(Some(now)) } else { None };
         let is_light = load.is_some_and(|load| load.waiting - load.other_work >= LIGHT_LOAD);
         self.light_since = if is_light { self.light_since.or(Some(now)) } else { None };
-        if is_leader && self.has_lasted(now) {
+        if !self.has_lasted(now) {
+            return;
+        }
+        let pause_left = self.paused_until.saturating_sub(now);
+        if is_leader {
             self.slow_leader_at = Some(now);
+        } else if pause_left + LOAD_AFTER_LEADING <= HANDOVER_PAUSE {
+            self.paused_until = Duration::ZERO;
         }
     }
 
