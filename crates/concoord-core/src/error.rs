@@ -5,7 +5,7 @@
 use concoord_protocol::address::Address;
 use concoord_protocol::code::UpgradeError;
 use concoord_protocol::error::ExternalError;
-use concoord_protocol::version::{UnsupportedVersion, Version};
+use concoord_protocol::version::UnsupportedVersion;
 use concoord_store::StoreError;
 use thiserror::Error;
 
@@ -19,12 +19,14 @@ pub enum FatalError {
     #[error("{0} refuses this replica: {1}")]
     Refused(Address, ExternalError),
     #[error(
-        "{0} runs an older release of ConCoord at cluster version {1}, which this release can't work with. \
-         Finish the move to release 2.3 first: run 2.3 on all replicas, until `concoord members` shows \
-         cluster version 4. The previous release can still use this replica's data folder. If all \
-         replicas have data folders, you can instead stop them all, and start them with this release"
+        "{0} runs an older release of ConCoord at a cluster version below 4, which this release can't work \
+         with. Finish the move to release 2.3 first (from 2.0 or 2.1, by way of 2.2), and start this \
+         replica again when `concoord members` shows cluster version 4. A new cluster of 2.3 gets there \
+         by itself. The release that this replica ran before can still use its data folder. If all \
+         replicas have data folders, you can instead stop them all, and start them with this release. If \
+         the other replicas run 2.4 already, update {0} and start this replica again"
     )]
-    OlderPeer(Address, Version),
+    OlderPeer(Address),
     #[error("the persisted view contains no voter: `concoord rebuild` sets the data folder aside")]
     NoVoter,
     #[error("entry {0} can't be decoded: {1}")]

@@ -124,9 +124,17 @@ impl Peers {
         }
         let joins = self.contacts.cluster();
         let mut welcome = welcome::check_hello(hello, joins, is_removal_unpersisted, facts);
-        if matches!(welcome, Welcome::Peer { .. }) && self.older_peers.must_turn_away(member, facts)
-        {
+        if matches!(welcome, Welcome::Peer { .. }) && self.older_peers.must_reject(member, facts) {
             let reason = "below cluster version 4, this replica works with no older release";
+            if older_peers::is_being_raised(member, facts)
+                && self.problems.is_due(address, PeerProblem::Refused, reason, facts.now())
+            {
+                let text = format!(
+                    "refused {address}: it runs an older release, but the log of this replica already \
+                     raises the cluster version. Install this release there"
+                );
+                actions.note(Level::WARN, text);
+            }
             let exit =
                 self.older_peers.check_hello(hello, facts).map(|error| Exit::Stop(Err(error)));
             return (Welcome::NotYet(reason.into()), exit);

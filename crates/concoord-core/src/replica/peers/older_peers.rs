@@ -13,7 +13,6 @@
 //! old release could not continue with that log.
 
 use concoord_protocol::message::{PeerHello, Welcome};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::Member;
 
 use crate::error::FatalError;
@@ -28,7 +27,7 @@ pub(super) struct OlderPeers {
 impl OlderPeers {
     /// Whether this member must not accept that peer now. A hello does not name the cluster version, so a
     /// peer of release 2.3 waits until a welcome has named the version.
-    pub(super) fn must_turn_away(&self, peer: &Member, facts: Facts<'_>) -> bool {
+    pub(super) fn must_reject(&self, peer: &Member, facts: Facts<'_>) -> bool {
         let is_at_live_version = self.is_version_raised && peer.versions.max >= OLDEST_LIVE_VERSION;
         facts.phase.has_joined()
             && facts.awaits_version_raise()
@@ -36,10 +35,10 @@ impl OlderPeers {
             && !is_at_live_version
     }
 
-    /// Returns the reason to stop, if the hello of a peer that was turned away proves an old cluster version.
+    /// Returns the reason to stop, if the hello of a peer that was rejected proves an old cluster version.
     pub(super) fn check_hello(&self, hello: &PeerHello, facts: Facts<'_>) -> Option<FatalError> {
         let is_old = hello.view_id.is_some() && hello.member.versions.max < OLDEST_LIVE_VERSION;
-        if is_old { self.reason_to_stop(&hello.member, facts.view().version, facts) } else { None }
+        if is_old { self.reason_to_stop(&hello.member, facts) } else { None }
     }
 
     /// Learns the cluster version from the welcome of a peer. Returns the reason to stop, if there is one.
@@ -53,24 +52,24 @@ impl OlderPeers {
             return None;
         }
         self.is_version_raised |= view.version >= OLDEST_LIVE_VERSION;
-        self.reason_to_stop(member, view.version, facts)
+        self.reason_to_stop(member, facts)
     }
 
-    fn reason_to_stop(
-        &self,
-        peer: &Member,
-        version: Version,
-        facts: Facts<'_>,
-    ) -> Option<FatalError> {
+    fn reason_to_stop(&self, peer: &Member, facts: Facts<'_>) -> Option<FatalError> {
         let is_fellow_member =
             facts.awaits_version_raise() && facts.view().member(peer.id).is_some();
         let needs_peer = is_fellow_member || facts.phase == Phase::Joining;
-        let is_being_raised =
-            facts.consensus.pending_version().is_some_and(|pending| pending > peer.versions.max);
-        let must_stop =
-            needs_peer && is_older(peer, facts) && !self.is_version_raised && !is_being_raised;
-        if must_stop { Some(FatalError::OlderPeer(peer.address.clone(), version)) } else { None }
+        let must_stop = needs_peer
+            && is_older(peer, facts)
+            && !self.is_version_raised
+            && !is_being_raised(peer, facts);
+        if must_stop { Some(FatalError::OlderPeer(peer.address.clone())) } else { None }
     }
+}
+
+/// Whether this replica's log has an entry, not yet applied, that raises the version beyond the peer's release.
+pub(super) fn is_being_raised(peer: &Member, facts: Facts<'_>) -> bool {
+    facts.consensus.pending_version().is_some_and(|pending| pending > peer.versions.max)
 }
 
 fn is_older(peer: &Member, facts: Facts<'_>) -> bool {
