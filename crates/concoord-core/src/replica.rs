@@ -627,7 +627,6 @@ impl Replica {
     fn perform(&mut self, recovery: Option<RecoveryAction>) {
         match recovery {
             Some(RecoveryAction::Propose(verdict)) => self.requests.enqueue_first(*verdict),
-
             Some(RecoveryAction::ProposeDuringSilence(verdict, step)) => {
                 self.requests.enqueue_first(*verdict);
                 self.report_skip_during_silence(step);
@@ -695,7 +694,7 @@ impl Replica {
     /// Returns what this replica may propose now.
     fn capacity(&self) -> Capacity {
         if self.base.facts().awaits_version_raise() {
-            return Capacity::Nothing;
+            return Capacity::AwaitsVersionRaise;
         }
         let is_full = is_worker_full(&self.verdicts, &self.copies, self.base.facts())
             || self.snapshots.is_full()
@@ -713,7 +712,7 @@ impl Replica {
             self.snapshots.disks_mut().note_calls_moved();
         }
         // No read may run under the rules of an old version. See also `handle_envelope`.
-        if capacity != Capacity::Nothing {
+        if capacity != Capacity::AwaitsVersionRaise {
             self.requests.request_read_index(parts);
         }
     }
@@ -727,7 +726,7 @@ impl Replica {
     }
 
     fn advance(&mut self) {
-        if self.snapshots.strains_disk() {
+        if self.snapshots.exceeds_disk_limit() {
             self.requests.slow_down();
         }
         // Repeat if readers of events have queued requests, or if there is a new leader: all requests

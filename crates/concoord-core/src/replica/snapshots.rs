@@ -463,8 +463,8 @@ impl Snapshots {
     }
 
     /// Whether calls have made more changes than the disk should get at once.
-    pub(crate) fn strains_disk(&self) -> bool {
-        self.checkpoints.strains_disk()
+    pub(crate) fn exceeds_disk_limit(&self) -> bool {
+        self.checkpoints.exceeds_disk_limit()
     }
 
     /// Returns why the worker could not write its objects, if its last attempt has failed.

@@ -26,8 +26,8 @@ pub(crate) enum Capacity {
     /// Only verdicts and comparisons: workers wait for them. Calls stay in the queue. There they
     /// count towards the limits of their clients; in a worker that lags they would fill the memory.
     Verdicts,
-    /// None, until the cluster version is raised.
-    Nothing,
+    /// No command, because the cluster version is below 4.
+    AwaitsVersionRaise,
 }
 
 /// What an attempt to empty the queue has done for its calls.
@@ -109,7 +109,7 @@ impl Requests {
         // Propose nothing while a change of the members is pending. Otherwise an entry after the
         // removal of a third voter could be committed with the vote of that one. If the leader then
         // dies, the other remaining voter continues alone, without that entry.
-        if parts.consensus.is_changing() || capacity == Capacity::Nothing {
+        if parts.consensus.is_changing() || capacity == Capacity::AwaitsVersionRaise {
             return QueueProgress::CallsWait;
         }
         let state = parts.machine.state();
@@ -135,14 +135,11 @@ impl Requests {
             }
             self.drop_abandoned();
         }
-        let most = match capacity {
-            Capacity::Any => self.queue.len(),
-            Capacity::Nothing => 0,
-            // `enqueue_first` puts them at the front.
-            Capacity::Verdicts => {
-                let commands = self.queue.iter();
-                commands.take_while(|command| command.may_free_a_worker()).count()
-            }
+        let most = if capacity == Capacity::Verdicts {
+            // `enqueue_first` puts verdicts and comparisons at the front.
+            self.queue.iter().take_while(|command| command.may_free_a_worker()).count()
+        } else {
+            self.queue.len()
         };
         let mut proposed = 0;
         for (entry, commands) in pack(times, self.queue.iter().take(most)) {

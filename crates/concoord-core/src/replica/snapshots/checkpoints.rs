@@ -507,7 +507,7 @@ impl Checkpoints {
     }
 
     /// Whether calls have made more changes than the disk should get at once.
-    pub(super) fn strains_disk(&self) -> bool {
+    pub(super) fn exceeds_disk_limit(&self) -> bool {
         self.bytes_max.is_some_and(|max| self.unstored_bytes() > max)
     }
 }
