@@ -11,8 +11,8 @@
 //! | 3 s | [`NOT_READY`] | The replica sends its clients away, if another voter has no problem | `health` |
 //! | any lag, and 3 s without a finished step | [`STALLED`] | The leader no longer slows calls down for this worker | `majority_pace` |
 //! | 10 s | [`Pressure::repair_lag`] | A follower is *repaired*: it takes the leader's state. What counts is the lag of an entry at which the replicas compare their objects, so a worker that catches up is left alone. The next such repair is postponed by 2 to 30 minutes, unless a call fails at the leader | `copies::follower` |
-//! | 1 s, if 32 MiB of steps or 64 MiB of checkpoints wait, or if their log fills the disk | [`Pressure::High`] | The same repair, which is not postponed by minutes | `copies::follower` |
-//! | any lag, if 96 MiB of steps wait | [`Pressure::Critical`] | The same repair, at most 0.5 s after the last one | `copies::follower` |
+//! | 1 s, if 32 MiB of steps or 64 MiB of checkpoints wait, or if their log takes much of the free disk | [`Pressure::High`] | The same repair, which is not postponed by minutes | `copies::follower` |
+//! | any lag, if 96 MiB of steps wait | [`Pressure::Critical`] | The same repair, with a pause of only 0.5 s | `copies::follower` |
 //! | none, but a step, read or restore has waited for four times `--apply-timeout` | [`WorkerLag::overdue_for`] | As for [`NOT_READY`] | `health` |
 //!
 //! The reads of this replica run only in this worker, and not in the other workers. So the time spent
