@@ -6,6 +6,7 @@ use concoord_protocol::call::Refusal;
 use concoord_protocol::message::{AdminRequest, Request};
 use concoord_protocol::value::Value;
 use concoord_protocol::version::Versions;
+use concoord_protocol::view::Role;
 
 use crate::list::LIST;
 use crate::sim::{
@@ -183,6 +184,86 @@ fn two_of_three_raise_the_version_and_skip_the_last_call() {
     }
 }
 
+/// The verdict needs the lagging voter, and the first checkpoint needs the verdict. So the leader must
+/// keep its dump and its old log until that checkpoint is stored.
+#[test]
+fn lagging_voter_catches_up_after_the_raise_while_the_first_checkpoint_waits() {
+    for seed in seeds(10) {
+        let mut world = old_cluster(3 * seed, 3);
+        assert_eq!(world.release, RELEASE_2_0);
+        let lagging = world.follower();
+        world.crash(lagging, End::Killed);
+        world.padding = 1 << 20;
+        world.add_client(60);
+        world.wait_for(60 * SECOND, World::are_clients_done);
+        world.padding = 0;
+        let call = log_hanging_call(&mut world);
+        install_new_release(&mut world);
+        (0..3).filter(|node| *node != lagging).for_each(|node| start(&mut world, node));
+        world.wait_for(10 * SECOND, is_raised);
+
+        let follower = world.follower();
+        world.crash(follower, End::Killed);
+        start(&mut world, lagging);
+        let result = world.wait_for_result(call);
+        assert!(matches!(result, Err(Error::Refusal(Refusal::ObjectCrashed))), "{result:?}");
+        restart_all(&mut world);
+        recover_and_check(&mut world);
+    }
+}
+
+#[test]
+fn old_log_with_committed_upgrades_is_replayed() {
+    for seed in seeds(30) {
+        let mut world = old_cluster(seed, 3);
+        world.sends_upgrades = true;
+        world.add_client(100);
+        let has_upgraded =
+            |world: &World| world.notes.iter().any(|(.., text)| text.starts_with("upgraded "));
+        world.wait_for(30 * SECOND, has_upgraded);
+        // A further upgrade may be under way when the replicas end.
+        let time = world.random.below(SECOND);
+        world.run_for(time);
+        world.sends_upgrades = false;
+
+        install_new_release(&mut world);
+        restart_all(&mut world);
+        world.wait_for(20 * SECOND, is_raised);
+        recover_and_check(&mut world);
+        check_calls(&mut world);
+    }
+}
+
+#[test]
+fn witness_and_learner_of_an_old_cluster_keep_their_roles() {
+    // These seeds choose the releases 2.1 and 2.2. This build can't add a member as 2.0 did.
+    for seed in seeds(30).filter(|seed| seed % 3 > 0) {
+        let mut world = old_cluster(seed, 2);
+        let witness = world.add_node();
+        world.witnesses.insert(witness);
+        let learner = world.add_node();
+        world.set_learner(learner);
+        for node in [witness, learner] {
+            world.start(node, vec![world.address(0)]);
+        }
+        let has_roles = |world: &World| {
+            world.role(witness, witness) == Some(Role::Voter)
+                && world.role(learner, learner) == Some(Role::Learner)
+        };
+        world.wait_for(20 * SECOND, has_roles);
+        check_calls(&mut world);
+        let members = [witness, learner].map(|node| world.id(node));
+
+        install_new_release(&mut world);
+        restart_all(&mut world);
+        world.wait_for(20 * SECOND, is_raised);
+        check_calls(&mut world);
+        recover_and_check(&mut world);
+        assert!(has_roles(&world), "{}", world.dump());
+        assert_eq!([witness, learner].map(|node| world.id(node)), members);
+    }
+}
+
 #[test]
 fn replica_beside_old_peers_stops_and_its_old_release_continues() {
     for seed in seeds(30) {
@@ -256,6 +337,8 @@ fn replica_whose_log_raises_the_version_does_not_stop_for_an_old_peer() {
         start(&mut world, leader);
         world.run_for(5 * SECOND);
         assert!(world.is_up(leader) && !has_any_raised(&world), "{}", world.dump());
+        let warnings = world.notes.iter().filter(|(.., text)| text.contains("an older release"));
+        assert_eq!(warnings.count(), 1, "{}", world.dump());
         install_new_release(&mut world);
         restart_all(&mut world);
         check_calls(&mut world);

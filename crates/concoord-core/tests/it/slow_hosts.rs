@@ -326,7 +326,30 @@ fn slow_host_that_is_elected_during_its_pause_hands_over_again() {
         world.sever(leader, sound);
         world.run_for(SECOND / 2);
         world.crash(leader, End::Killed);
+        world.wait_for(10 * SECOND, |world| world.leads(slow));
         world.wait_for(10 * SECOND, |world| world.leads(sound));
+    }
+}
+
+#[test]
+fn host_that_was_slow_as_a_follower_too_has_no_pause_between_handovers() {
+    for seed in few_or_all_seeds(2, 10) {
+        let mut world = hosts(seed, 2);
+        let slow = world.leader();
+        let sound = 1 - slow;
+        delay_calls(&mut world, 40, |_| vec![slow]);
+        assert!(world.leads(sound), "seed {seed}");
+
+        // Without calls, the slow host has no fault. So it takes over from a leader whose disk is full.
+        world.wait_for(20 * SECOND, |world| world.host_faults(slow).is_empty());
+        world.measure_disk(sound, 1 << 20);
+        world.wait_for(10 * SECOND, |world| world.leads(slow));
+        world.measure_disk(sound, 1 << 40);
+        world.run_for(10 * SECOND);
+        assert!(world.leads(slow), "seed {seed}");
+
+        delay_calls(&mut world, 20, |_| vec![slow]);
+        assert!(world.leads(sound), "seed {seed}");
     }
 }
 
@@ -463,6 +486,70 @@ fn repairs_of_a_host_that_stays_slow_become_rarer() {
     assert!(second - first >= 119 && third - second >= 239, "repairs at {repaired_at:?} s");
 }
 
+/// Makes two hosted calls a second.
+fn append_for(world: &mut World, client: ClientId, seconds: u64) {
+    for _ in 0..2 * seconds {
+        world.call(client, object(&LIST.class, "light"), "append", vec![Value::Int(0)]).unwrap();
+        world.run_for(SECOND / 2);
+    }
+}
+
+/// Lets the worker of `slow` run at half the rate of the calls, until it has been repaired this many
+/// times. Returns the client that makes the calls.
+fn lag_until_repaired(world: &mut World, slow: usize, repairs: u64) -> ClientId {
+    world.clients_follow_leader = true;
+    world.slowness.insert(slow, 2000);
+    let client = world.client();
+    while world.repairs(slow) < repairs {
+        assert!(world.now < 600 * SECOND, "{}", world.dump());
+        append_for(world, client, 1);
+    }
+    client
+}
+
+#[test]
+fn hanging_call_does_not_wait_for_the_backlog_of_a_follower_whose_repair_is_postponed() {
+    for seed in few_or_all_seeds(2, 10) {
+        let mut world = three_hosts(seed);
+        let slow = world.follower();
+        let client = lag_until_repaired(&mut world, slow, 2);
+        append_for(&mut world, client, 150);
+        if seed % 2 == 1 {
+            let leader = world.leader();
+            world.crash(leader, End::Killed);
+            world.wait_for(10 * SECOND, |world| world.leads(3 - leader - slow));
+            world.start(leader, vec![]);
+        }
+        assert_eq!(world.repairs(slow), 2);
+
+        world.unit_times.hanging_item = Some(-1);
+        let call =
+            world.submit(client, object(&LIST.class, "light"), "append", vec![Value::Int(-1)]);
+        world.wait_for(15 * SECOND, |world| world.result(call).is_some());
+        let result = world.result(call);
+        assert!(matches!(result, Some(Err(Error::Refusal(Refusal::ObjectCrashed)))), "{result:?}");
+        world.wait_for(30 * SECOND, |world| world.repairs(slow) == 3);
+    }
+}
+
+#[test]
+fn repair_is_not_postponed_if_built_in_writes_collect_behind_a_slow_worker() {
+    let mut world = three_hosts(0);
+    let slow = world.follower();
+    let client = lag_until_repaired(&mut world, slow, 1);
+    let pause_end = world.now + 119 * SECOND;
+    append_for(&mut world, client, 40);
+    assert_eq!(world.repairs(slow), 1);
+
+    for number in 0..100 {
+        let name = number.to_string();
+        let reference = object("concoord.object.atomicreference.AtomicReference", &name);
+        world.call(client, reference, "set", vec![Value::Bytes(vec![0; 1 << 20])]).unwrap();
+    }
+    world.wait_for(20 * SECOND, |world| world.repairs(slow) == 2);
+    assert!(world.now < pause_end);
+}
+
 #[test]
 fn planned_stop_hands_the_role_to_the_fittest() {
     for seed in seeds(20) {
@@ -509,6 +596,28 @@ fn read_that_ends_a_worker_does_not_follow_the_role_if_workers_start_slowly() {
         assert!(is_refused, "seed {seed}, {failure:?}: {result:?}");
         let ends = count(&world, "read ended a worker");
         assert!(ends <= ends_max, "seed {seed}, {failure:?}: {ends} workers have ended");
+    }
+}
+
+/// The follower refuses the read only once its new worker runs. Before that, the leader takes the read
+/// back.
+#[test]
+fn delegated_read_that_hangs_at_a_follower_does_not_hang_the_leader() {
+    for seed in seeds(20) {
+        let mut world = hosts(seed, 2);
+        world.clients_follow_leader = true;
+        world.unit_times.read_failure = Some(ReadFailure::Hang);
+        world.unit_times.start = 6 * SECOND;
+        let list = || object(&LIST.class, "light");
+        let writer = world.client();
+        // Each second client reads at followers.
+        let reader = world.client();
+        world.call(writer, list(), "append", vec![Value::Int(0)]).unwrap();
+        world.run_for(SECOND);
+
+        let result = world.call(reader, list(), "length", vec![]);
+        assert!(matches!(result, Err(Error::Refusal(Refusal::ObjectCrashed))), "{result:?}");
+        assert_eq!(count(&world, "read ended a worker"), 1, "seed {seed}");
     }
 }
 
