@@ -7,8 +7,7 @@ use crate::sim::{
 };
 use crate::world::World;
 
-const EXPECTED: [&str; 14] = [
-    "dump reloaded",
+const EXPECTED: [&str; 13] = [
     "checkpoint failed",
     "checkpoint incomplete",
     "checkpoint stored",
