@@ -24,7 +24,7 @@ pub(crate) struct Options {
     #[arg(value_name = "VALUE", allow_negative_numbers = true)]
     values: Vec<String>,
 
-    /// The attribute after the given values must have one of these values
+    /// The first index attribute without a positional value must have one of these values
     #[arg(long, value_name = "VALUE", num_args = 1.., allow_negative_numbers = true)]
     any_of: Vec<String>,
 
@@ -32,15 +32,15 @@ pub(crate) struct Options {
     #[arg(long = "where", value_name = "INDEX:VALUE", value_parser = filter)]
     filters: Vec<Filter>,
 
-    /// The attribute after the given values must be a text with this prefix
+    /// The first index attribute without a positional value must be a text with this prefix
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
 
-    /// The attribute after the given values must be at least this value
+    /// The first index attribute without a positional value must be at least this value
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     start: Option<String>,
 
-    /// The attribute after the given values must be less than this value
+    /// The first index attribute without a positional value must be less than this value
     #[arg(long, value_name = "VALUE", allow_negative_numbers = true)]
     stop: Option<String>,
 
@@ -72,7 +72,7 @@ pub(crate) struct Options {
     #[arg(long, conflicts_with_all = ["reverse", "limit", "offset", "after", "call"])]
     count: bool,
 
-    /// Print only the distinct values of the attribute after the given values
+    /// Print only the distinct values of the first index attribute without a positional value
     #[arg(long, conflicts_with_all = ["count", "call"])]
     distinct: bool,
 }
