@@ -49,7 +49,7 @@ impl WatchedFolder {
             match receiver.recv_timeout(POLL) {
                 Ok(result) => return result,
                 Err(RecvTimeoutError::Disconnected) => {
-                    break io::Error::other("its thread has panicked");
+                    break io::Error::other("internal error: the folder's thread has panicked");
                 }
                 Err(RecvTimeoutError::Timeout) => {}
             }

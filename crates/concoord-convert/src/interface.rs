@@ -66,7 +66,9 @@ impl TryFrom<PythonInterface> for Interface {
     fn try_from(PythonInterface { name, doc, methods }: PythonInterface) -> PyResult<Self> {
         let parameter = |PythonParameter { name, kind, default, annotation }| {
             let kind = KINDS.get(kind).copied();
-            let kind = kind.ok_or_else(|| PyValueError::new_err("invalid kind of parameter"))?;
+            let kind = kind.ok_or_else(|| {
+                PyValueError::new_err("internal error: invalid kind of parameter")
+            })?;
             Ok(Parameter { name, kind, default, annotation })
         };
         let method = |PythonMethod { name, doc, parameters, returns, read_only }| {

@@ -41,7 +41,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         [address] => with_address(&boot, address),
         several => {
             let text = format!(
-                "-b: {boot} has several addresses, {several:?}: name only the one that continues"
+                "-b: {boot} has several addresses, {several:?}: name only the replica that continues"
             );
             return Err(Failure::usage(text));
         }

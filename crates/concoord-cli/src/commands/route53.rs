@@ -133,11 +133,11 @@ async fn check(options: &ClusterAndDomain, desired: &DesiredRecords) -> Result<(
     options.check_complete(&plan)?;
     if !plan.changes.is_empty() {
         return Err(options.failure(
-            "the records are not those of the cluster: `concoord route53 sync` changes them, and \
+            "the DNS records don't match the cluster: `concoord route53 sync` changes them, and \
              so does a replica with -r",
         ));
     }
-    note("The records are those of the cluster, and the keys may change them.");
+    note("The DNS records match the cluster, and the AWS keys may change them.");
     Ok(())
 }
 

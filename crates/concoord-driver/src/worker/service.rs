@@ -69,8 +69,9 @@ pub(super) struct Service<'py> {
     /// The bytes that have arrived so far of a *patch*: changes that replace records of this
     /// worker.
     patch: Vec<u8>,
-    /// Whether [`ToWorker::Revert`] has preceded the patch. The patch then also undoes the worker's
-    /// other changes that the store does not have.
+    /// Whether [`ToWorker::Revert`] has preceded the patch (the changes that replace records of
+    /// this worker). The patch then also undoes the worker's other changes that the store does not
+    /// have.
     reverts: bool,
 }
 
@@ -311,7 +312,10 @@ impl<'py> Service<'py> {
             Holder::Host => Version1Host::new(self.py, &self.host)?,
             Holder::Version1(host) => host.clone_ref(self.py),
             Holder::Driver(_) => {
-                return Err(PyValueError::new_err("the objects are records by now"));
+                return Err(PyValueError::new_err(
+                    "internal error: the worker got a request for cluster version 1, but it \
+                     already stores its objects as records",
+                ));
             }
         };
         self.holder = Holder::Version1(host.clone_ref(self.py));
@@ -379,7 +383,9 @@ impl<'py> Service<'py> {
 
     fn apply_patch(&mut self) -> PyResult<()> {
         let changes = NamedChanges::decode(&std::mem::take(&mut self.patch));
-        let mut changes = changes.ok_or_else(|| PyValueError::new_err("the patch is invalid"))?;
+        let mut changes = changes.ok_or_else(|| {
+            PyValueError::new_err("internal error: the worker can't decode the records of a patch")
+        })?;
         self.finish_checkpoint()?;
         // Send the result of the checkpoint now. Otherwise the replica would blame the checkpoint
         // if the worker crashes in this patch.

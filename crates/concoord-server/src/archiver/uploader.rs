@@ -49,8 +49,8 @@ enum Request {
 pub(super) struct Upload {
     pub(super) key: ClusterKey,
     pub(super) now_ms: u64,
-    /// The time that counts as "now" when expired points are deleted. Unlike `now_ms`, it does not
-    /// jump ahead with a wrong clock.
+    /// The time that counts as "now" when expired backups (points of the archive) are deleted.
+    /// Unlike `now_ms`, it does not jump ahead with a wrong clock.
     pub(super) prune_ms: u64,
 }
 
@@ -149,8 +149,8 @@ struct Thread {
     upkeep_at: Instant,
     /// Since when this follower has found no file of its cluster in the archive.
     lacks_files_since: Option<Instant>,
-    /// Whether the archive should already contain points of this cluster. This is true from a start
-    /// with stored data until the first upload, which warns if the archive is empty.
+    /// Whether the archive should already contain backups (points) of this cluster. This is true
+    /// from a start with stored data until the first upload, which warns if the archive is empty.
     expects_points: bool,
     /// Whether the last test of the archive failed with a temporary error.
     was_busy: bool,
@@ -183,8 +183,9 @@ impl Thread {
                         opened.writer.take_over(term);
                     }
                 }
-                // Requests to stand by pile up while a test of the archive is slow. Skip this one,
-                // since a newer request is waiting.
+                // Requests to stand by (to test the access to the archive as a follower) pile up
+                // while a test of the archive is slow. Skip this one, since a newer request is
+                // waiting.
                 Request::StandBy(_) if next.is_some() => {}
                 Request::StandBy(cluster) => self.attempt(|this| this.stand_by(cluster)),
                 Request::Stop => return,
@@ -237,8 +238,8 @@ impl Thread {
     fn probe(&mut self) -> Result<(), ArchiveError> {
         if let Access::WriteOnly(error) = probe(&*self.open()?.files)? {
             tracing::warn!(
-                "the archive {} can't be read with these keys ({error}): a restore needs others, and \
-                 each new leader uploads a full backup",
+                "the archive {} can't be read with these keys ({error}): a restore needs keys that \
+                 may read it, and each new leader uploads a full backup",
                 self.spec.location
             );
         }

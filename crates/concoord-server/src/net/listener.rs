@@ -378,7 +378,7 @@ async fn first_byte(stream: &TcpStream) -> io::Result<u8> {
 
 #[derive(Debug, thiserror::Error)]
 enum HelloError {
-    #[error("its first bytes are not those of ConCoord")]
+    #[error("its first bytes don't match the protocol of ConCoord")]
     Preamble,
     #[error("it uses version {0} of the handshake")]
     Version(u8),

@@ -42,13 +42,17 @@ impl Drop for PartialFile {
         let (ended_tx, ended_rx) = channel();
         drop(self.0.send(Request::End(ended_tx)));
         if ended_rx.recv_timeout(END_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
-            tracing::warn!("the disk is too slow for the last partial checkpoint");
+            tracing::warn!(
+                "the disk is too slow: this replica stops before it has written the last partial \
+                 checkpoint"
+            );
         }
     }
 }
 
-/// Loads the last partial checkpoint from the data folder, and starts the thread that writes later
-/// ones. Deletes the file if it is damaged, or if a replica with another id has written it.
+/// Loads the last partial checkpoint (which lacks the objects that can't be pickled) from the data
+/// folder, and starts the thread that writes later ones. Deletes the file if it is damaged, or if a
+/// replica with another id has written it.
 pub(super) fn open(folder: &Arc<DataFolder>, replica: ReplicaId) -> io::Result<LastPartial> {
     let path = folder.path().join(PARTIAL);
     let kept = match fs::read(&path) {
