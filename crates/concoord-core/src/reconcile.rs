@@ -57,7 +57,8 @@ pub enum CopyAnswer {
 /// Describes a record by hashes, so that replicas can compare the record without sending its value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutlinedRecord {
-    /// What this record adds to the summary of its table.
+    /// What this record adds to the summary of its table (the sums over the table's records, such
+    /// as their checksums).
     summary: Summary,
     outline: Outline,
 }
@@ -89,13 +90,13 @@ pub struct Job {
 
 #[derive(Debug)]
 pub(crate) enum Task {
-    /// Open a view for followers to read: of the given partial checkpoint, or else of the last stored
-    /// checkpoint.
+    /// Open a view of the tables for followers to read: of the given checkpoint that lacks unsaved
+    /// objects, or else of the last stored checkpoint.
     Share(Option<PartialCheckpoint>),
     /// Answer a question of that follower.
     Answer(ReplicaId, Box<Reference>, CopyQuestion),
-    /// Open a view for this replica's own use: of the given partial checkpoint, or else of the last
-    /// stored checkpoint.
+    /// Open a view of the tables for this replica's own use: of the given checkpoint that lacks
+    /// unsaved objects, or else of the last stored checkpoint.
     Open(Option<PartialCheckpoint>),
     /// Continue a comparison or repair, with the leader's answer if a question was asked.
     Advance(Walk, Option<CopyAnswer>),
@@ -135,8 +136,8 @@ pub(crate) enum WalkStep {
     Compared(Vec<DifferentRecord>, Tolerated),
     /// The repair has built this checkpoint. Writing it gives the store the leader's state.
     Patched(Checkpoint),
-    /// The repair from a partial checkpoint has ended. These changes give the worker the leader's
-    /// objects.
+    /// The repair from a partial checkpoint, which lacks the objects that can't be pickled, has
+    /// ended. These changes give the worker the leader's objects.
     PatchedPartly(NamedChanges),
 }
 
@@ -145,7 +146,8 @@ impl Job {
         Self { index, task: Box::new(task) }
     }
 
-    /// Runs the job. The stored checkpoint stays unchanged: a job writes at most to the store's drafts.
+    /// Runs the job. The stored checkpoint stays unchanged: a job writes at most to drafts, which
+    /// are tables that are not yet part of the store's state.
     #[must_use]
     pub fn run(self, store: &Store) -> FinishedJob {
         FinishedJob { index: self.index, result: self.task.run(self.index, store).map(Box::new) }

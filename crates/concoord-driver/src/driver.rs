@@ -236,7 +236,7 @@ impl Driver {
     }
 
     /// Returns the log time at which the driver needs another entry for its background work, such
-    /// as timers and cascades; `None` if it has no such work.
+    /// as timers and the removal of the children of removed objects; `None` if it has no such work.
     pub(crate) fn wake_at(&self, py: Python<'_>) -> PyResult<Option<u64>> {
         let objects = self.objects();
         if objects.headers().find_cascade(objects.classes(), |_| true).is_some() {
@@ -272,9 +272,9 @@ impl Driver {
         self.session_ends.call_lost_hook(py, key)
     }
 
-    /// Runs the late timers and hooks of all objects of a transaction, before the transaction
-    /// begins. If they ran inside of it, they could be undone with it, or see only half of its
-    /// changes.
+    /// Runs the overdue timers and the hooks for ended sessions of all objects of a transaction,
+    /// before the transaction begins. If they ran inside of it, they could be undone with it, or
+    /// see only half of its changes.
     fn catch_up_parts(&self, py: Python<'_>, transaction: &HostedStep) -> PyResult<()> {
         let mut seen = HashSet::default();
         for part in transaction.parts() {
@@ -287,8 +287,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Runs the late timers and hooks of each object whose fencing token guards a call of this
-    /// step. They may end a lease, and so make the token invalid.
+    /// Runs the overdue timers and the hooks for ended sessions of each object whose fencing token
+    /// guards a call of this step. They may end a lease, and so make the token invalid.
     fn catch_up_guards(&self, py: Python<'_>, step: &HostedStep) -> PyResult<()> {
         for part in step.parts() {
             let Some(key) = guarding(part).and_then(|object| self.key(object)) else { continue };

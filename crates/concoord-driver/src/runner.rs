@@ -115,8 +115,8 @@ impl Runner {
         result
     }
 
-    /// Checks whether a unit may begin at all: it may be blocked, or exceed the limits for inner
-    /// calls. Also copies the arguments of an inner call.
+    /// Checks whether a unit may begin at all: its method may be blocked, or the unit may exceed
+    /// the limits for inner calls. Also copies the arguments of an inner call.
     fn admit<'py, T>(
         &self,
         py: Python<'py>,
@@ -169,7 +169,8 @@ impl Runner {
     }
 
     /// Loads the object of a unit that has begun, and returns the mode for its frame. Fails if the
-    /// unit's code must not run: if it is skipped or blocked, or if its guard is invalid.
+    /// unit's code must not run: if it is skipped or blocked, or if the fencing token that guards
+    /// the call is invalid.
     fn prepare<T>(
         &self,
         py: Python<'_>,

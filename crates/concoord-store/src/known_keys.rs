@@ -17,7 +17,8 @@ const SPAN_KEYS_MAX: usize = 128;
 /// unused capacity of the vector that holds the key.
 const KEY_BYTES: usize = 56;
 
-/// The estimated memory that a span needs in addition to its keys and its two bounds.
+/// The estimated memory that a span (a cached range of keys) needs in addition to its keys and its
+/// two bounds.
 const SPAN_BYTES: usize = 200;
 
 /// A range of keys for which the cache knows every existing key. The range ends before `stop`, and
@@ -25,8 +26,8 @@ const SPAN_BYTES: usize = 200;
 struct Span {
     stop: Bytes,
     keys: Vec<Box<[u8]>>,
-    /// Whether the span was used since [`KnownKeys::evict`] last looked at it. A used span is not
-    /// evicted in that pass.
+    /// Whether this cached range of keys was used since [`KnownKeys::evict`] last looked at it. A
+    /// used range is not evicted in that pass.
     is_used: bool,
 }
 
@@ -51,8 +52,8 @@ pub(crate) struct KnownKeys {
     /// The cached ranges, each under the key at which it starts. The ranges don't overlap.
     spans: BTreeMap<Bytes, Span>,
     bytes: usize,
-    /// The key at which the next search for a span to evict starts. This is the "hand" of the clock
-    /// algorithm for caches.
+    /// The key at which the next search for a cached range of keys to evict starts. This is the
+    /// "hand" of the clock algorithm for caches.
     hand: Bytes,
 }
 

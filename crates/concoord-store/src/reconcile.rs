@@ -57,8 +57,8 @@ pub struct Question {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Subject {
-    /// Asks the original to divide each of these spans of keys into smaller ranges, and to return a
-    /// hash for each range.
+    /// Asks the store that counts as correct to divide each of these spans of keys into smaller
+    /// ranges, and to return a hash for each range.
     Ranges(Vec<Span>),
     /// Asks for the hash of the record with each of these keys.
     Hashes(Vec<Bytes>),
@@ -67,8 +67,9 @@ enum Subject {
     Records(Vec<Bytes>, u64),
 }
 
-/// The original's answer to a [`Question`]. To limit its size, the answer may cover only the first
-/// items of the question. The copy then asks again for the rest.
+/// The answer to a [`Question`], from the store that counts as correct. To limit its size, the
+/// answer may cover only the first items of the question. The asking store then asks again for the
+/// rest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer(Content);
 
@@ -121,8 +122,8 @@ impl Level {
     }
 }
 
-/// The original's answer for one span of keys: the consecutive ranges into which it has divided the
-/// span.
+/// The answering store's result for one span of keys: the consecutive ranges into which it has
+/// divided the span.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Division {
     ranges: Vec<Range>,
@@ -131,8 +132,8 @@ struct Division {
     is_complete: bool,
 }
 
-/// A run of consecutive records of the original. It begins after the previous range, and ends with
-/// the key `last`.
+/// A run of consecutive records of the store that counts as correct. It begins after the previous
+/// range, and ends with the key `last`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Range {
     last: Bytes,
@@ -149,7 +150,7 @@ struct Piece {
     is_last: bool,
 }
 
-/// Why a search or a patch can't continue.
+/// Why the search for differing records, or the fetching of these records, can't continue.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReconcileError {
     /// The other replica's answer does not match the question that was asked.

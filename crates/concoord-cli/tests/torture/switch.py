@@ -57,7 +57,7 @@ class Switch:
         self.frames = 0
 
     def configure(self, line: str) -> None:
-        """Replace the settings by those of a JSON object."""
+        """Replace the settings by the fields of a JSON object."""
         settings = json.loads(line)
         self.cut = {tuple(pair) for pair in settings.get("cut", [])}
         self.loss = settings.get("loss", 0) / 100

@@ -61,18 +61,18 @@ class Account(Hanging):
 
     @concoord.atomic
     def open_all(self, count: int, balance: int) -> None:
-        """Open so many accounts."""
+        """Open `count` accounts."""
         for account in _accounts(count):
             account.open(balance)
 
     @concoord.readonly
     def read_all(self, count: int) -> list[int]:
-        """Read so many accounts."""
+        """Read `count` accounts."""
         return [account.read() for account in _accounts(count)]
 
     @concoord.readonly
     def audit_all(self, count: int) -> list[list[int]]:
-        """Audit so many accounts."""
+        """Audit `count` accounts."""
         return [account.audit() for account in _accounts(count)]
 
 

@@ -17,26 +17,31 @@ use concoord_protocol::value::{DEFAULTS, Instance, InstanceKind, Value, may_have
 use super::stored_value::{Key, StoredValue};
 use crate::object::Warning;
 
-/// A lookup omits each subset of at most this many fields. It takes the last fields with defaults, since
-/// new fields are usually added at the end.
+/// A key may have been stored before its class gained some fields. So a lookup that misses tries
+/// the key again without each subset of at most this many fields. It takes the last fields with
+/// defaults, since new fields are usually added at the end.
 const FIELDS_MAX: usize = 4;
 
-/// A call examines at most this many stored shapes, which bounds its work. That is one more than the forms
-/// that a lookup tries, so a class with more shapes has probably changed in another way, too.
+/// A call examines at most this many shapes of stored keys (a shape is a class with the names of
+/// its fields), which bounds its work. That is one more than the forms of a key that a lookup
+/// tries, so a class with more shapes has probably changed in another way, too.
 const SHAPES_MAX: usize = (1 << FIELDS_MAX) + 1;
 
-/// Follows the name of a listed field whose default comes from a user's function. The client does not call
-/// that function, so the field may or may not have its default. A lookup never omits such a field.
+/// In a key's list of the fields that have their defaults, this suffix follows the name of a field
+/// whose default comes from a user's function. The client does not call that function, so the field
+/// may or may not have its default. A lookup never omits such a field.
 const FACTORY: &str = "()";
 
-/// A lookup tries no earlier forms of a key that is larger than this.
+/// If a key is larger than this, a lookup does not try its earlier forms (the same key without some
+/// fields that have their defaults).
 const KEY_BYTES_MAX: usize = 4 << 10;
 
-/// A key from a client, from which its present and its earlier forms are derived.
+/// A key from a client. It is looked up in its present form, with all fields, and in earlier forms,
+/// which lack fields that its classes may have gained since the key was stored.
 pub(super) struct KeyForms {
     /// The key, without the names of time zones.
     value: Value,
-    /// The fields that an earlier form may lack.
+    /// The fields that have their defaults. An equal key that was stored earlier may lack them.
     defaulted: Vec<Field>,
 }
 
@@ -74,7 +79,8 @@ impl Shape {
     }
 }
 
-/// How many keys of a table have each shape.
+/// How many keys of a table have each shape, that is, each combination of a class and the names of
+/// its fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct StoredShapes(BTreeMap<Shape, usize>);
 
@@ -121,12 +127,14 @@ impl KeyForms {
         Self { value, defaulted }
     }
 
-    /// Returns the key with all its fields, and without its lists of defaults. A new entry gets this form.
+    /// Returns the key with all its fields, and without the attributes that list which fields have
+    /// their defaults. A new entry gets this form.
     pub(super) fn present(&self) -> Key {
         self.without(&[])
     }
 
-    /// Returns the forms that lack some of the fields with defaults.
+    /// Returns the forms under which the key may have been stored earlier. Each lacks some of the
+    /// fields that have their defaults.
     pub(super) fn earlier(&self) -> impl Iterator<Item = Key> {
         (1..1_usize << self.defaulted.len()).map(|subset| {
             let fields = self.defaulted.iter().enumerate();
@@ -135,8 +143,8 @@ impl KeyForms {
         })
     }
 
-    /// Returns a warning if a class in this key has changed since some key was stored, in a way that makes
-    /// all earlier forms miss that stored key.
+    /// Returns a warning if a class in this key has changed since some key was stored, in a way
+    /// that makes the lookup miss that stored key even when it omits fields with defaults.
     pub(super) fn changed_class(mut self, stored: &StoredShapes) -> Option<Warning> {
         let mut present = BTreeMap::new();
         each_instance(&mut self.value, &mut |instance| {
@@ -155,7 +163,8 @@ impl KeyForms {
                 })
         };
         let changed = present.iter().find(|(new, defaulted)| {
-            // A key may have classes of the same name from two modules. A shape in this key is no old one.
+            // A key may have classes of the same name from two modules. A class and its fields that
+            // occur in this key itself don't count as an older version of the class.
             let mut others = stored.of_class(&new.class).filter(|it| !present.contains_key(it));
             others.any(|old| has_changed(old, new, defaulted))
         });

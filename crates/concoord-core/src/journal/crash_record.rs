@@ -85,7 +85,7 @@ struct Suspect {
 }
 
 impl Suspect {
-    /// Returns the attempt at a step in which the suspect ran; `None` if it ran in a read.
+    /// Returns the attempt at a step in which the suspected unit ran; `None` if it ran in a read.
     const fn attempt(&self) -> Option<Attempt> {
         match self.id {
             WorkId::Step(attempt) => Some(attempt),
@@ -93,9 +93,10 @@ impl Suspect {
         }
     }
 
-    /// Whether the quarantine of this suspect forbids running `work`. The quarantine also covers
-    /// earlier attempts at the same step, because a replica may quarantine the leader's attempt before
-    /// it learns that the log has ended the earlier attempts.
+    /// Whether `work` must not run, because this suspect is quarantined: it is kept from all
+    /// workers until the log decides whether to skip it. The quarantine also covers earlier
+    /// attempts at the same step, because a replica may quarantine the leader's attempt before it
+    /// learns that the log has ended the earlier attempts.
     fn forbids(&self, work: WorkId) -> bool {
         let is_covered = match (self.id, work) {
             (WorkId::Step(own), WorkId::Step(other)) => own.step == other.step && other <= own,
@@ -108,8 +109,8 @@ impl Suspect {
 /// Keeps a [`CrashRecord`] for the next process. The replica works without the record, so no method
 /// returns an error.
 pub trait EvidenceWriter {
-    /// Writes the evidence. On return, it survives the end of the process. With `sync`, it also survives
-    /// a loss of power.
+    /// Writes the saved part of the crash record. On return, the data survives the end of the
+    /// process. With `sync`, it also survives a loss of power.
     fn write(&self, evidence: &Evidence, sync: bool);
 
     /// Starts to persist that the worker has finished all steps up to `step`. Returns false if the disk
@@ -120,10 +121,11 @@ pub trait EvidenceWriter {
 /// The part of the crash record that is saved for the next start of the replica.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Evidence {
-    /// Whether the replica has stopped in an orderly way. If so, the unit that was running is no
-    /// suspect.
+    /// Whether the replica has stopped in an orderly way. If so, the unit that was running is not
+    /// suspected of a crash.
     has_stopped: bool,
-    /// The suspects, from the oldest to the newest.
+    /// The units that were running when a worker crashed or timed out, from the oldest to the
+    /// newest.
     suspects: Vec<Suspect>,
 }
 
@@ -146,9 +148,9 @@ pub struct CrashRecord {
 }
 
 impl CrashRecord {
-    /// Opens the record with the data that the previous process has saved: its evidence, the last step
-    /// that it has `externalized`, and the last `mark` of its worker, which names the unit that was
-    /// running.
+    /// Opens the record with the data that the previous process has saved: its evidence, the last
+    /// step whose effect it has made visible outside (`externalized`), and the last `mark` of its
+    /// worker, which names the unit that was running.
     #[must_use]
     pub fn open(
         file: Box<dyn EvidenceWriter>,
@@ -212,7 +214,8 @@ impl CrashRecord {
         self.longest_runs.get(&unit.method_name()).copied().unwrap_or_default()
     }
 
-    /// Whether `step` can no longer be skipped, because it is externalized or the log has decided it.
+    /// Whether `step` can no longer be skipped, because its effect is visible outside of this
+    /// replica, or the log has decided to keep it.
     pub(super) fn is_final(&self, step: u64) -> bool {
         step <= self.externalized.max(self.limits.decided)
     }
@@ -233,7 +236,8 @@ impl CrashRecord {
         let ends = earlier.map_or(1, |suspect| suspect.ends + 1);
         let is_proven = ends >= ending.needed();
 
-        // A final step must run, so it gets no quarantine.
+        // A step that can no longer be skipped must run, so it is not kept from the worker
+        // (quarantined).
         let must_run = is_proven && self.is_in_final_step(mark);
         if !must_run {
             let has_method = !mark.unit.method.is_empty();
@@ -241,14 +245,14 @@ impl CrashRecord {
             let culprit = Culprit { place: mark.place, method, was_slow };
             self.add(Suspect { id, culprit, ends, is_quarantined: is_proven, number: None });
         }
-        // Sync the file if the unit is the proven cause, because a quarantine must survive a loss of
-        // power.
+        // Sync the file if the unit is the proven cause, because its quarantine (the ban on running
+        // it again) must survive a loss of power.
         self.save(is_proven);
         if is_proven { Cause::Proven } else { Cause::Suspected }
     }
 
-    /// Removes and returns the suspect at `place` in the step or read `id`, unless the suspect is
-    /// quarantined.
+    /// Removes and returns the suspected unit at the position `place` in the step or read `id`,
+    /// unless the unit is quarantined (must not run again).
     fn take_suspect(&mut self, id: WorkId, place: Place) -> Option<Suspect> {
         let suspects = &mut self.evidence.suspects;
         let at = suspects
@@ -257,23 +261,25 @@ impl CrashRecord {
         Some(suspects.remove(at))
     }
 
-    /// Quarantines an attempt that a verdict in the log has ended, even if the attempt has not failed
-    /// at this replica.
+    /// Quarantines (keeps from all workers) an attempt at a step that a verdict in the log has
+    /// ended, even if the attempt has not failed at this replica.
     pub(super) fn quarantine(&mut self, attempt: Attempt) {
         if self.add_quarantine(attempt, &Culprit::default()) {
             self.save(false);
         }
     }
 
-    /// Quarantines an attempt that has failed at the leader, and that this replica can't run. The
-    /// leader relies on the quarantine, so the file is synced to survive a loss of power.
+    /// Quarantines (keeps from all workers) an attempt at a step that has failed at the leader, and
+    /// that this replica can't run. The leader relies on the quarantine, so the file is synced to
+    /// survive a loss of power.
     pub(super) fn abstain(&mut self, attempt: Attempt, culprit: &Culprit) {
         if self.add_quarantine(attempt, culprit) {
             self.save(true);
         }
     }
 
-    /// Quarantines the attempt in memory. Returns false if the attempt was already quarantined.
+    /// Notes, in memory only, that no worker may run the attempt. Returns false if the attempt was
+    /// already quarantined.
     fn add_quarantine(&mut self, attempt: Attempt, culprit: &Culprit) -> bool {
         let id = WorkId::Step(attempt);
         if self.evidence.suspects.iter().any(|it| it.id == id && it.is_quarantined) {
@@ -284,19 +290,20 @@ impl CrashRecord {
         true
     }
 
-    /// Whether any read is a suspect.
+    /// Whether any read is suspected of making a worker crash or time out.
     pub(super) fn suspects_a_read(&self) -> bool {
         self.evidence.suspects.iter().any(|suspect| matches!(suspect.id, WorkId::Read(_)))
     }
 
-    /// Whether the step `first` or any later step has a suspect.
+    /// Whether the step `first` or any later step has a unit that is suspected of making a worker
+    /// crash or time out.
     pub(super) fn suspects_a_step_from(&self, first: u64) -> bool {
         let mut attempts = self.evidence.suspects.iter().filter_map(Suspect::attempt);
         attempts.any(|attempt| attempt.step >= first)
     }
 
-    /// Checks a step or read before the worker gets it under `number`. Returns the culprit if the step
-    /// or read is quarantined.
+    /// Checks a step or read before the worker gets it under `number`. If the step or read must not
+    /// run again, returns its unit that has made workers crash or time out.
     pub(super) fn check(&mut self, id: WorkId, number: u64) -> Option<Culprit> {
         let is_kept = matches!(id, WorkId::Step(attempt) if attempt.step <= self.limits.decided);
         for suspect in &mut self.evidence.suspects {
@@ -310,8 +317,8 @@ impl CrashRecord {
         None
     }
 
-    /// Forgets the suspects in all steps and reads up to `number`, because the worker has answered
-    /// them.
+    /// Stops suspecting the steps and reads up to `number` of crashes and timeouts, because the
+    /// worker has answered them.
     pub(super) fn answered(&mut self, number: u64) {
         self.forget(|suspect| suspect.number.is_some_and(|it| it <= number));
     }
@@ -330,8 +337,8 @@ impl CrashRecord {
     fn add(&mut self, suspect: Suspect) {
         let suspects = &mut self.evidence.suspects;
         if suspects.len() >= SUSPECTS_MAX {
-            // The list is full. Drop the suspect of a read, or else of the earliest step, because the
-            // quarantine of the latest step may still be needed.
+            // The list of suspected units is full. Drop the suspect of a read, or else of the
+            // earliest step, because the quarantine of the latest step may still be needed.
             let ranked = suspects.iter().enumerate();
             let least_needed =
                 ranked.min_by_key(|(_, suspect)| (suspect.attempt(), suspect.is_quarantined));

@@ -35,13 +35,14 @@ pub trait PartialWriter {
     fn write(&self, changes: Option<Arc<PartialChanges>>);
 }
 
-/// The last partial checkpoint of a replica. All journals of the replica share it.
+/// The last partial checkpoint of a replica. All journals of the replica share it. A checkpoint is
+/// partial if it lacks objects that can't be pickled.
 #[derive(Default)]
 pub struct LastPartial {
     file: Option<Box<dyn PartialWriter>>,
     kept: Option<Arc<PartialChanges>>,
-    /// Whether the file still has forgotten changes. They are deleted once the store has a complete
-    /// checkpoint.
+    /// Whether the file still has changes that were dropped from memory. They are deleted once the
+    /// store has a complete checkpoint.
     is_file_outdated: bool,
 }
 
@@ -52,19 +53,20 @@ impl LastPartial {
         Self { file: Some(file), kept, is_file_outdated: false }
     }
 
-    /// Returns the kept changes if they belong to exactly the steps of `span`.
+    /// Returns the changes of the last partial checkpoint if they belong to exactly the steps of
+    /// `span`.
     pub(super) fn of(&self, span: StepSpan) -> Option<&NamedChanges> {
         self.kept.as_ref().filter(|kept| kept.span == span).map(|kept| &kept.changes)
     }
 
-    /// Whether no changes are kept.
+    /// Whether no changes of a partial checkpoint are kept.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.kept.is_none()
     }
 
-    /// Whether the kept changes belong to `span` or end at a later step. A worker that has run only
-    /// `span` has then not received them yet.
+    /// Whether the changes of the last partial checkpoint belong to `span` or end at a later step.
+    /// A worker that has run only `span` has then not received them yet.
     pub(super) fn is_ahead_of(&self, span: StepSpan) -> bool {
         self.kept.as_ref().is_some_and(|kept| kept.span == span || kept.span.last > span.last)
     }
@@ -75,7 +77,8 @@ impl LastPartial {
         self.write();
     }
 
-    /// Adds the records that a repair has fetched from the leader to the kept changes.
+    /// Adds the records that a repair has fetched from the leader to the changes of the last
+    /// partial checkpoint.
     pub(super) fn patch(&mut self, patch: NamedChanges) {
         let Some(kept) = self.kept.take() else { return };
         let PartialChanges { span, mut changes } = Arc::unwrap_or_clone(kept);
@@ -89,8 +92,8 @@ impl LastPartial {
         self.is_file_outdated |= self.kept.take().is_some();
     }
 
-    /// Deletes the forgotten changes from the file, now that the store has written all complete
-    /// checkpoints.
+    /// Deletes from the file the changes that were dropped from memory, now that the store has
+    /// written all complete checkpoints.
     pub(super) fn handle_stored(&mut self) {
         if std::mem::take(&mut self.is_file_outdated) {
             self.write();

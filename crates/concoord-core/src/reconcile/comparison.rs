@@ -28,7 +28,8 @@ use super::{CopyAnswer, CopyQuestion, OutlinedRecord, Walk, WalkStep, WrittenKey
 const NAMED_MAX: usize = 3;
 const DIFFERENT_MAX: usize = 10_000;
 
-/// At most this many tolerated records are remembered for each table. Each takes about 40 bytes.
+/// At most this many tolerated records (with the leader's value, but another pickle) are remembered
+/// for each table. Each takes about 40 bytes.
 const TOLERATED_MAX: usize = 1 << 20;
 
 /// For records whose value equals the leader's but whose pickle differs: how much each changes its

@@ -101,8 +101,9 @@ impl Replica {
 
     pub(super) fn handle_changed_answer(&mut self, step: NamedStep) {
         let found = FoundDifference::of_call(DifferenceKind::RepeatedAnswer, step);
-        // Ignore the changed answer if a repair is replacing the state: the answer comes from the old
-        // worker, and says nothing about the new state.
+        // Ignore that a repeated step has given another answer than before, if a repair is
+        // replacing the state: the answer comes from the old worker, and says nothing about the new
+        // state.
         if self.copies.is_replacing_state() || self.base.phase() != Phase::Joined {
             return;
         }

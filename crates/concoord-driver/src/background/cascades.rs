@@ -30,7 +30,8 @@ const REMOVED_MAX: usize = 250;
 /// [`REMOVED_MAX`].
 const HOOK_WEIGHT: usize = 10;
 
-/// Runs cascades during one step, and counts how many more objects that step may remove.
+/// Runs cascades (removals of the children of removed objects) during one step, and counts how many
+/// more objects that step may remove.
 pub(crate) struct Cascades<'a, 'py> {
     py: Python<'py>,
     runner: &'a Runner,
@@ -50,7 +51,8 @@ impl<'a, 'py> Cascades<'a, 'py> {
         Ok(())
     }
 
-    /// Continues the cascades that earlier steps have left unfinished.
+    /// Continues the cascades (removals of the children of removed objects) that earlier steps have
+    /// left unfinished.
     pub(crate) fn resume(&mut self) -> PyResult<()> {
         let objects = self.runner.objects();
         while self.left > 0

@@ -73,7 +73,7 @@ pub(crate) fn load_for_removal(py: Python<'_>, runner: &Runner, key: &Key) {
 }
 
 /// Loads an object under a time limit of its own. Returns `None` if the cluster has agreed to skip
-/// this loading.
+/// this loading. The cluster skips a loading that hangs or crashes workers.
 fn load_as_unit(py: Python<'_>, runner: &Runner, key: &Key) -> Option<Arc<Object>> {
     let access = Access::Only(Mode::Isolated);
     let unit = Unit { method: LOAD, ..Unit::new(py, Kind::Loading, key, access) };

@@ -83,8 +83,9 @@ impl Timers {
     /// timers that were left unfired at the beginning of the entry.
     pub(crate) fn fire_overdue(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
         let objects = self.runner.objects();
-        // The beginning of the entry ignores the timers of objects whose loading is blocked or has
-        // failed. So such an object may have overdue timers in any case.
+        // The beginning of the entry ignores the timers of objects whose loading is blocked
+        // (banned, like a blocked method) or has failed. So such an object may have overdue timers
+        // in any case.
         let is_left_out = objects.headers().is_blocked(key, LOAD) || objects.is_set_aside(key);
         let may_have_overdue = is_left_out || self.has_left_timers();
         self.session_ends.release_ended(py, key)?;

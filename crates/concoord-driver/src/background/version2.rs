@@ -40,8 +40,9 @@ impl Version2 {
         Self { runner, defers_sweep: Exclusive::default() }
     }
 
-    /// Clears the counts of failures. Each entry of cluster version 3 or later calls this, since
-    /// those versions don't use the counts.
+    /// Clears the counts of how often timers and the cleanup for ended sessions have crashed
+    /// workers. Each entry of cluster version 3 or later calls this, since those versions don't use
+    /// the counts.
     pub(crate) fn reset(&self) {
         self.failures(|counts| *counts = FailureCounts::default());
         self.defers_sweep.with(|defers| *defers = false);

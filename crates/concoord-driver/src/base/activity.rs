@@ -33,14 +33,14 @@ struct State {
     /// The memory that is shared with the replica; `None` if no replica observes this driver.
     page: Option<SharedPage>,
     mark: Mark,
-    /// Whether the shared page currently contains `mark`. The page is empty while the worker is
-    /// idle.
+    /// Whether the shared page currently contains `mark`, the description of the running unit for
+    /// the replica. The page is empty while the worker is idle.
     is_marked: bool,
     encoded: Vec<u8>,
     /// When the running unit began; `None` if its run time is not measured.
     start: Option<Instant>,
-    /// The kind of work that the mark shows while no unit is running: a step, or the saving for a
-    /// checkpoint.
+    /// The kind of work that the replica is shown while no unit is running: a step, or the saving
+    /// for a checkpoint.
     between: UnitKind,
     /// How many timers, hooks or saved objects the running step or checkpoint has numbered so far.
     places: u32,
@@ -103,7 +103,8 @@ impl Activity {
     }
 
     /// Shows the replica that a timer, a hook or the saving of an object is running, and starts to
-    /// measure its run time. The unit gets the next place in its step, and a new time limit.
+    /// measure its run time. The unit gets the next place (position number) in its step, and a new
+    /// time limit.
     pub(crate) fn begin_next(&self, kind: UnitKind, key: &Key, method: &str) {
         self.0.with(|state| {
             state.mark_next(kind, key, method);

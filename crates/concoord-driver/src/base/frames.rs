@@ -76,8 +76,8 @@ pub(crate) struct Frame {
     /// may still change in place. The dict maps the key of an item's record to the pair of its key
     /// and value. Only the outermost frame of an object uses this field.
     open_items: Slot<PyDict>,
-    /// Open items to which no method refers any more. They were moved here from `open_items`, so
-    /// that savepoints need not copy them.
+    /// The items of `SortedDict`s that a running method has fetched, but to which no method refers
+    /// any more. They were moved here from `open_items`, so that savepoints need not copy them.
     shelf: Exclusive<Shelf>,
     /// Whether the outermost running method of the object is atomic. [`Frame::begin_atomic`] takes
     /// this value, and leaves `Plain`.
@@ -219,8 +219,8 @@ impl Frames {
         self.outermost(key)?.open_items.replace(new)
     }
 
-    /// Passes the object's [`Shelf`] to `code`. Returns `None` if no method of the object is
-    /// running.
+    /// Passes the object's [`Shelf`] of fetched but unused `SortedDict` items to `code`. Returns
+    /// `None` if no method of the object is running.
     pub(crate) fn with_shelf<T>(
         &self,
         key: &Key,

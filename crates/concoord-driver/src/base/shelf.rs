@@ -7,16 +7,17 @@ use pyo3::prelude::*;
 
 #[derive(Default)]
 pub(crate) struct Shelf {
-    /// The items on the shelf, by the keys of their records.
+    /// The fetched `SortedDict` items to which no method refers any more, by the keys of their
+    /// records.
     items: HashMap<Bytes, Shelved>,
-    /// The record keys of all items that were put on the shelf, in that order. A key stays here
-    /// when its item is taken out.
+    /// The record keys of all items that were put on the shelf of unused items, in that order. A
+    /// key stays here when its item is taken out.
     order: Vec<Bytes>,
 }
 
 pub(crate) struct Shelved {
     pub(crate) pair: Py<PyAny>,
-    /// How many items were put on the shelf before this item.
+    /// How many items were put on the shelf of unused items before this item.
     pub(crate) number: usize,
 }
 
@@ -25,7 +26,8 @@ impl Shelf {
         self.order.len()
     }
 
-    /// Puts an item on the shelf. The shelf must not have an item with this key already.
+    /// Puts an item on the shelf of unused items, which savepoints don't copy. The shelf must not
+    /// have an item with this key already.
     pub(crate) fn put(&mut self, key: Bytes, pair: Py<PyAny>) {
         self.items.insert(key.clone(), Shelved { pair, number: self.order.len() });
         self.order.push(key);
@@ -35,7 +37,7 @@ impl Shelf {
         self.items.remove(key)
     }
 
-    /// Returns the sorted keys of the items on the shelf whose keys begin with `prefix`.
+    /// Returns the sorted keys of the unused items on the shelf whose keys begin with `prefix`.
     pub(crate) fn keys_with(&self, prefix: &[u8]) -> Vec<Bytes> {
         let mut keys =
             Vec::from_iter(self.items.keys().filter(|it| it.starts_with(prefix)).cloned());

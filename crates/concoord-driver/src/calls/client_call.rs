@@ -138,7 +138,7 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         let Self { py, runner, call, .. } = *self;
         object.check_loaded()?;
         // The operations on failed timers and the restoring of an object exist only in cluster
-        // versions that have this rule.
+        // versions with the rule `contains_failures`.
         let has_repairs = runner.rules().contains_failures;
         match Operation::of(&call.method) {
             Some(Operation::Create) => return self.create(frame, object),

@@ -135,8 +135,8 @@ impl<'a, 'py> Target<'a, 'py> {
             if !runner.objects().exists(key) {
                 return Ok(true);
             }
-            // The hook may have created a child that refers to the object, and so prevents its
-            // removal.
+            // The hook `__concoord_removing__` may have created an object that refers to the
+            // object, and so prevents its removal.
             references::check_removal(py, runner.objects(), key)?;
         }
         runner.take_image(py, &runner.change(py, key)?)?;

@@ -19,16 +19,16 @@ use crate::runner::steps::{self, Seed};
 use crate::runner::unit::{Access, Reply};
 use crate::runner::{Runner, undo};
 
-/// Runs a transaction, and undoes all its calls if one of them fails. The late timers and hooks of
-/// its objects must have run already.
+/// Runs a transaction, and undoes all its calls if one of them fails. The overdue timers of its
+/// objects, and their hooks for ended sessions, must have run already.
 pub(crate) fn run(
     py: Python<'_>,
     runner: &Runner,
     codec: &dyn Codec,
     step: &HostedStep,
 ) -> PyResult<Outcome> {
-    // Seed the random numbers for this step again. The late timers and hooks that ran just before
-    // have set seeds of their own.
+    // Seed the random numbers for this step again. The overdue timers and the hooks for ended
+    // sessions that ran just before have set seeds of their own.
     steps::reseed(py, runner, &Seed::Step(step))?;
     let run_all = || {
         transaction::run(step.parts(), |part| {

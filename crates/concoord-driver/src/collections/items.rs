@@ -47,8 +47,9 @@ pub(crate) fn create(runner: &Runner) -> Option<u64> {
     Some(number)
 }
 
-/// Writes the open items of an object to their records. If an item can't be saved, it keeps its old
-/// record, and the other items are still written. Returns the first error.
+/// Writes the open items of an object (the `SortedDict` items that its methods may have changed in
+/// place) to their records. If an item can't be saved, it keeps its old record, and the other items
+/// are still written. Returns the first error.
 pub(crate) fn write_back(
     runner: &Runner,
     object: &Object,
@@ -166,7 +167,8 @@ impl StoredItems {
         self.mapping(|mapping| mapping.clamp(&span(start, stop, false)))
     }
 
-    /// Moves an item back into the dict of open items, if it was moved out as unused.
+    /// Moves an item back into the dict of open items (which methods may change in place), if it
+    /// was moved out as unused.
     fn take_out(&self, py: Python<'_>, key: &[u8]) -> PyResult<()> {
         unused_items::take_out(py, self.records.runner(), &self.object.key, key)
     }

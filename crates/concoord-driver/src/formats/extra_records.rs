@@ -28,8 +28,8 @@ pub(crate) struct ExtraRecords {
 }
 
 impl ExtraRecords {
-    /// Converts the list to the dict that the object's record stores. Returns `None` if the list is
-    /// empty.
+    /// Converts this list of an object's extra records to the dict that the object's record stores.
+    /// Returns `None` if the list is empty.
     pub(crate) fn into_dict(self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
         if self.keys.is_empty() && self.mappings.is_empty() && self.migration == 0 {
             return Ok(None);
@@ -76,7 +76,8 @@ impl ExtraRecords {
     }
 
     /// Call this when the object is copied to another table. That table has no index entries and no
-    /// head records for the object yet, so this forgets them.
+    /// head records (which name the attribute of each `SortedDict`) for the object yet, so this
+    /// forgets them.
     pub(crate) fn change_table(&mut self) {
         self.keys.clear();
         for mapping in self.mappings.values_mut() {
@@ -110,13 +111,13 @@ impl Mapping {
     }
 
     /// Describes a stored `SortedDict` of which only the id is known. The result claims to have
-    /// items and a head record, so that dropping it deletes both.
+    /// items and a head record (which names its attribute), so that dropping it deletes both.
     pub(crate) fn of_head(id: u64) -> Self {
         Self { id, length: 1, head: Some(String::new()), ..Self::default() }
     }
 
-    /// Describes a `SortedDict` that has `length` items and no head record. The result is only good
-    /// for dropping those items.
+    /// Describes a `SortedDict` that has `length` items and no head record (which would name its
+    /// attribute). The result is only good for dropping those items.
     pub(crate) fn without_head(id: u64, length: u64) -> Self {
         Self { id, length, ..Self::default() }
     }
@@ -141,8 +142,8 @@ impl Mapping {
         self.head = Some(attribute);
     }
 
-    /// Notes that the items have been copied to records under a new id. No head record exists for
-    /// that id yet.
+    /// Notes that the items have been copied to records under a new id. No head record, which names
+    /// the attribute of the `SortedDict`, exists for that id yet.
     pub(crate) fn change_id(&mut self, id: u64) {
         self.id = id;
         self.head = None;

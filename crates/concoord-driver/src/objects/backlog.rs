@@ -28,7 +28,7 @@ const FACTOR_MAX: usize = 10;
 /// once more than this many have changed.
 const RELOADED_MAX: usize = 4;
 
-/// After a checkpoint has saved a resident object, the object does not count towards
+/// After a checkpoint has saved a resident object (above 1 MiB), the object does not count towards
 /// [`RELOADED_MAX`] for this many times the duration of that checkpoint. Otherwise a few objects in
 /// constant use would cause one checkpoint after the other.
 const REST_FACTOR: u32 = 10;
@@ -41,7 +41,7 @@ const SAVED_BYTES_MAX: usize = 16 << 20;
 
 /// A new worker must repeat all steps since the last checkpoint. So a checkpoint is due once these
 /// steps have run for this long. The limit grows by the same time for each [`REPLAY_BYTES`] of
-/// changed resident objects, which are slow to write.
+/// changed resident objects (above 1 MiB), which are slow to write.
 const REPLAY_TIME: Duration = Duration::from_millis(750);
 const REPLAY_BYTES: usize = 1 << 20;
 
@@ -72,8 +72,8 @@ struct State {
 #[derive(Default)]
 struct Counts {
     changed: usize,
-    /// How much of the cache's limit the changed objects would take. Resident objects are not
-    /// included.
+    /// How much of the cache's limit the changed objects would take. Resident objects (above 1
+    /// MiB), which the cache never evicts, are not included.
     changed_size: usize,
     resident_bytes: usize,
     reloaded: usize,
@@ -102,8 +102,8 @@ struct Level {
 
 /// Figures from other parts of the object table, which also decide whether a checkpoint is due.
 pub(super) struct Surroundings {
-    /// How many of the changed objects may still be saved before the next checkpoint, by an early
-    /// save.
+    /// How many of the changed objects may still be pickled between checkpoints (an early save),
+    /// before the next checkpoint.
     pub(super) recent: usize,
     /// By how much the number of objects has changed since the last checkpoint.
     pub(super) count_change: usize,
@@ -153,8 +153,8 @@ impl Backlog {
         self.0.with(|state| state.last_export = Some(Instant::now()));
     }
 
-    /// Resets the counts after a checkpoint that began at `start`. `resident` lists the resident
-    /// objects that the checkpoint has saved: see [`REST_FACTOR`].
+    /// Resets the counts after a checkpoint that began at `start`. `resident` lists the objects
+    /// above 1 MiB that the checkpoint has saved: see [`REST_FACTOR`].
     pub(super) fn clear(&self, start: Instant, resident: Vec<Key>) {
         let now = Instant::now();
         let rest_end = now + REST_FACTOR * (now - start);

@@ -16,13 +16,13 @@ use crate::base::classes::{Class, Key};
 use crate::base::object::Object;
 use crate::python::cells::Exclusive;
 
-/// An early save is due once this many objects have changed. Calls wait while objects are saved, so
-/// this limits the pause.
+/// An early save, which pickles small changed objects between two checkpoints, is due once this
+/// many objects have changed. Calls wait while objects are saved, so this limits the pause.
 pub(super) const CHANGED_MAX: usize = 1000;
 
-/// If calls rarely change the same object twice, an early save is due after only this many objects,
-/// while they are still in the processor's cache. All replicas must agree on this number, so only a
-/// new cluster version may change it.
+/// If calls rarely change the same object twice, an early save (between two checkpoints) is due
+/// after only this many objects, while they are still in the processor's cache. All replicas must
+/// agree on this number, so only a new cluster version may change it.
 const SCATTERED_MAX: usize = 32;
 
 /// [`SCATTERED_MAX`] applies if there was less than one repeated change per this many changed
@@ -39,19 +39,21 @@ pub(super) struct Changed(Exclusive<State>);
 #[derive(Default)]
 struct State {
     all: IndexMap<Key, Arc<Object>, RandomState>,
-    /// The objects that steps have changed since the last early save or checkpoint.
+    /// The objects that steps have changed since the last checkpoint or early save (a save between
+    /// checkpoints).
     recent: Vec<Arc<Object>>,
     /// How many objects at the beginning of `recent` are already covered by a [`Sample`].
     sampled: usize,
     /// How often an object in `recent` was changed again by a later entry.
     reuses: usize,
-    /// Whether the last save was an early save whose objects were rarely changed twice.
-    /// [`SCATTERED_MAX`] then applies to the next one.
+    /// Whether the last save was an early save (between two checkpoints) whose objects were rarely
+    /// changed twice. [`SCATTERED_MAX`] then applies to the next one.
     is_scattered: bool,
     /// The number of the running entry in this worker's own count of entries. This is not a log
     /// index.
     entry: u64,
-    /// The value that `entry` had at the last early save or checkpoint.
+    /// The value that `entry` had at the last checkpoint or early save (a save between
+    /// checkpoints).
     saved_entry: u64,
     /// The index of the running entry in the log.
     index: u64,
@@ -127,8 +129,8 @@ impl Changed {
         })
     }
 
-    /// Begins an early save: returns the objects that have changed since the last save, and resets
-    /// the counts.
+    /// Begins an early save, which pickles small objects between two checkpoints: returns the
+    /// objects that have changed since the last save, and resets the counts.
     pub(super) fn take_recent(&self) -> Vec<Arc<Object>> {
         self.0.with(|state| {
             state.is_scattered = state.reuses * OBJECTS_PER_REUSE < state.recent.len();
@@ -143,9 +145,9 @@ impl Changed {
     pub(super) fn take_all(&self) -> impl Iterator<Item = Arc<Object>> + use<> {
         self.take_recent();
         let all = self.0.with(|state| {
-            // Reset what influences the next early save. A replica that starts from this checkpoint
-            // knows nothing of earlier entries, and must still save at the same entries as this
-            // one.
+            // Reset what influences the next early save (a save between checkpoints). A replica
+            // that starts from this checkpoint knows nothing of earlier entries, and must still
+            // save at the same entries as this one.
             state.is_scattered = false;
             state.index = 0;
             std::mem::take(&mut state.all)
@@ -153,8 +155,8 @@ impl Changed {
         all.into_values()
     }
 
-    /// Picks a random object among those that have changed since the last sample. Returns `None` if
-    /// fewer than [`OBJECTS_PER_SAMPLE`] have changed.
+    /// Picks a random object among those that have changed since the last pick, so that its growth
+    /// can be measured. Returns `None` if fewer than [`OBJECTS_PER_SAMPLE`] have changed.
     pub(super) fn take_sample(&self) -> Option<Sample> {
         self.0.with(|state| {
             let new = state.recent.get(state.sampled..)?;

@@ -9,16 +9,16 @@ use super::staging;
 use super::table::Objects;
 use crate::base::classes::Class;
 
-/// For each class, one log entry deletes at most this many items, from at most this many dropped
-/// `SortedDict`s.
+/// For each class, one log entry deletes at most this many items, from at most this many
+/// `SortedDict`s that were cleared or are no longer part of an object.
 const FREED_ITEMS_MAX: usize = 1000;
 const FREED_MAPPINGS_MAX: usize = 100;
 
 /// The log time between two batches of deleted items. The pause lets the store keep up.
 const PAUSE_MS: u64 = 20;
 
-/// Deletes the next batch of items of dropped `SortedDict`s, in each class where that is due. Also
-/// drops the expired parts of unfinished restores.
+/// Deletes the next batch of items of dropped `SortedDict`s (cleared, or no longer part of an
+/// object), in each class where that is due. Also drops the expired parts of unfinished restores.
 pub(crate) fn free_due(objects: &Objects, clock_ms: u64) {
     for class in &objects.classes().by_name {
         if objects.headers().frees_at_ms(class).is_some_and(|due| due <= clock_ms) {

@@ -30,8 +30,8 @@ pub(crate) struct Header {
     /// cluster version 3 on.
     last_number: u64,
     blocks: Vec<BlockedMethod>,
-    /// The log time at which the next batch of items of dropped `SortedDict`s is deleted; `None` if
-    /// there is nothing to delete.
+    /// The log time at which the next batch of items of dropped `SortedDict`s (cleared, or no
+    /// longer part of an object) is deleted; `None` if there is nothing to delete.
     frees_at_ms: Option<u64>,
     /// Whether the last entry has left due timers unfired, in any class. This concerns the whole
     /// worker, so only the header of the class whose name sorts first stores it.
@@ -43,9 +43,9 @@ pub(crate) struct Header {
     /// The unfinished cascades, by the name of the removed object of this class whose children are
     /// still being removed.
     cascades: BTreeMap<String, Cascade>,
-    /// Whether an object of this class was ever removed without being erased, while the class had a
-    /// cascading reference to a parent. A later erasure of the parent can't find that object, and
-    /// so warns.
+    /// Whether an object of this class was ever removed without being erased, while the class had
+    /// an index with `on_remove="cascade"`, which removes its objects together with their parent. A
+    /// later erasure of the parent can't find that object, and so warns.
     has_unerased_removals: bool,
 }
 
@@ -56,14 +56,14 @@ pub(crate) struct Cascade {
     pub(crate) is_erasure: bool,
     /// Whether at least one child has been removed.
     pub(crate) has_begun: bool,
-    /// The class and the name of the ancestor whose removal has led to this cascade; `None` if the
-    /// parent was removed directly.
+    /// The class and the name of the ancestor whose removal has led to this removal of children;
+    /// `None` if the parent was removed directly.
     pub(crate) root: Option<String>,
 }
 
 impl Cascade {
-    /// Returns the text that identifies `ancestor` in the field `root` of the cascades of its
-    /// descendants.
+    /// Returns the text that identifies `ancestor` in the field `root` of the cascades (removals of
+    /// children) that its removal leads to.
     pub(crate) fn root_for(ancestor: &Key) -> String {
         format!("{} {}", ancestor.class.name, ancestor.name)
     }
@@ -238,7 +238,8 @@ impl Headers {
         })
     }
 
-    /// Returns the earliest log time at which any class must delete items of dropped `SortedDict`s.
+    /// Returns the earliest log time at which any class must delete items of dropped `SortedDict`s
+    /// (cleared, or no longer part of an object).
     pub(crate) fn next_free_at_ms(&self) -> Option<u64> {
         self.all.with(|all| all.iter().filter_map(|it| it.current.frees_at_ms).min())
     }
@@ -255,7 +256,8 @@ impl Headers {
         self.of(&parent.class, |header| header.cascades.get(&*parent.name).cloned())
     }
 
-    /// Returns the first removed object whose unfinished cascade satisfies `is_wanted`.
+    /// Returns the first removed object whose unfinished cascade (the removal of its children)
+    /// satisfies `is_wanted`.
     pub(crate) fn find_cascade(
         &self,
         classes: &Classes,
@@ -278,13 +280,13 @@ impl Headers {
         });
     }
 
-    /// Applies `change` to the unfinished cascade of `parent`, if there is one.
+    /// Applies `change` to the unfinished removal of the children of `parent`, if there is one.
     pub(crate) fn change_cascade(&self, parent: &Key, change: impl FnOnce(&mut Cascade) + Send) {
         self.of(&parent.class, |header| header.cascades.get_mut(&*parent.name).map(change));
     }
 
-    /// Turns the unfinished cascades that an earlier removal of `ancestor` has caused into
-    /// erasures. The remaining descendants are then erased too.
+    /// Turns the unfinished cascades (removals of children) that an earlier removal of `ancestor`
+    /// has caused into erasures. The remaining descendants are then erased too.
     pub(crate) fn erase_below(&self, ancestor: &Key) {
         let root = Some(Cascade::root_for(ancestor));
         self.all.with(|all| {

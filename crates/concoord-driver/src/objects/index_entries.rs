@@ -23,7 +23,8 @@ pub(crate) enum Finding {
     /// Another object has the same key in a unique index. The value is the prefix that the record
     /// keys of both entries share: everything but the object's name.
     TakenKey(Bytes),
-    /// The object now refers to this parent, to which it did not refer before.
+    /// The object now refers through an index with `references=` to this object (its parent), to
+    /// which it did not refer before.
     NewParent(Key),
 }
 
@@ -292,7 +293,8 @@ fn sort_key_now(py: Python<'_>, objects: &Objects, key: &Key, stored: Bytes) -> 
     sort_key::joined(pair.get_item(1).ok()?.cast::<PyTuple>().ok()?).ok()
 }
 
-/// Warns the caller of a method if its new key is of another kind than those in the index.
+/// Warns the caller of a method if its new key is of another kind than the keys in the index, such
+/// as a number among texts.
 fn warn_of_kind(objects: &Objects, class: &Class, index: &Index, new: &Entry<'_>) -> PyResult<()> {
     if !objects.rules().warns_callers || objects.frames().count() == 0 {
         return Ok(());

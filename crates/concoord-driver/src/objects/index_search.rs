@@ -33,12 +33,13 @@ const VISITED_MAX: usize = 250_000;
 /// keys.
 const BATCH_MAX: usize = 1024;
 
-/// For each batch of entries, a filter looks up at most this many keys in its own index.
+/// For each batch of entries, a filter (a condition of `where`) looks up at most this many keys in
+/// its own index.
 const LOOKUPS_MAX: usize = 16_384;
 
-/// A filter that accepts at most this many values looks up each entry in its own index, if it can.
-/// A filter with more values first collects the names of all matching objects, unless that would
-/// cost more than the lookups.
+/// A filter (a condition of `where`) that accepts at most this many values looks up each entry in
+/// its own index, if it can. A filter with more values first collects the names of all matching
+/// objects, unless that would cost more than the lookups.
 const FEW_VALUES: usize = 8;
 
 /// A byte that sorts after every sort key and every name, because none of them begins with it.
@@ -82,9 +83,11 @@ pub(crate) struct Counted {
 
 /// Why [`Search::merge`] has stopped.
 enum End {
-    /// The merge has found as many rows as were wanted, or no further row exists.
+    /// The merge of the search's key ranges has found as many rows as were wanted, or no further
+    /// row exists.
     Complete,
-    /// The merge has examined [`VISITED_MAX`] keys. The value is the last key that it has examined.
+    /// The merge of the search's key ranges has examined [`VISITED_MAX`] keys. The value is the
+    /// last key that it has examined.
     Limit(Bytes),
 }
 
@@ -171,8 +174,8 @@ impl<'a> Search<'a> {
         Ok(counted)
     }
 
-    /// Merges the ranges, applies the filters, and passes the key of each row to `take`, until
-    /// `wanted` rows are found.
+    /// Merges the search's ranges of index keys, applies the conditions of `where`, and passes the
+    /// key of each row to `take`, until `wanted` rows are found.
     fn merge(&mut self, mut wanted: usize, mut take: impl FnMut(Bytes)) -> PyResult<End> {
         let plan = self.plan;
         let tests = plan.filters.iter().map(|filter| self.prepare(filter, wanted));

@@ -44,7 +44,8 @@ struct State {
     /// How much of the cache's limit the objects in `evictable` take.
     size: usize,
     dropped_bytes: usize,
-    /// The estimated memory of the resident objects at the last garbage collection.
+    /// The estimated memory of the resident objects (above 1 MiB, and never evicted) at the last
+    /// garbage collection.
     visited_bytes: usize,
 }
 
@@ -87,7 +88,8 @@ impl InstanceCache {
     }
 
     /// Returns a cached object that is about to change, and removes it from the cache so that it
-    /// can't be evicted. A resident object is never evicted, and so stays in the cache.
+    /// can't be evicted. A resident object (above 1 MiB) is never evicted, and so stays in the
+    /// cache.
     pub(super) fn take(&self, key: &Key) -> Option<Arc<Object>> {
         self.state.with(|state| {
             let Some(object) = state.evictable.remove(key) else {
@@ -132,7 +134,7 @@ impl InstanceCache {
         self.state.with(|state| state.evictable.insert(object.key.clone(), Arc::clone(object)));
     }
 
-    /// Empties the cache, except for the resident objects that satisfy `is_wanted`.
+    /// Empties the cache, except for the resident objects (above 1 MiB) that satisfy `is_wanted`.
     pub(super) fn retain(&self, is_wanted: impl Fn(&Key) -> bool) {
         let State { mut resident, .. } = self.state.with(std::mem::take);
         resident.retain(|key, _| is_wanted(key));

@@ -23,7 +23,7 @@ const ARGUMENTS_BYTES_MAX: usize = 16 << 10;
 /// use just the first few.
 const NAMES_MAX: usize = 16;
 
-/// At most this many [`Hint`]s are kept for one method.
+/// At most this many [`Hint`]s about which arguments name objects are kept for one method.
 const HINTS_MAX: usize = 8;
 
 /// Says that the argument at `position` has named an object of `class` in an earlier call. The
@@ -34,7 +34,7 @@ struct Hint {
     class: Arc<Class>,
 }
 
-/// The hints of each method, by class name and method name.
+/// The hints about which arguments of each method name objects, by class name and method name.
 #[derive(Default)]
 pub(crate) struct NamedObjects(Exclusive<HashMap<String, HashMap<String, Vec<Hint>>>>);
 

@@ -21,15 +21,15 @@ use super::saver::is_placeholder;
 use super::table::Objects;
 use crate::base::classes::{Class, Key};
 
-/// Applies a patch to the records of the last checkpoint. No step may have run since that
-/// checkpoint.
+/// Applies a patch (records from the leader or from an earlier worker) to the records of the last
+/// checkpoint. No step may have run since that checkpoint.
 pub(crate) fn apply(py: Python<'_>, objects: &Objects, patch: &NamedChanges) -> PyResult<()> {
     let mut has_changed = false;
     for (table, changes) in &patch.0 {
         let class = objects.classes().named(table)?;
         let kept = kept_names(objects, class, changes);
-        // Don't take the leader's list of types. It may lack the types in the records that this
-        // worker keeps.
+        // Don't take the leader's list of the types that the class's records contain. That list may
+        // lack the types in the records that this worker keeps.
         for (key, new) in changes.iter().filter(|(key, _)| *key != TYPES) {
             let owner = if kept.is_empty() { None } else { owner(py, objects, class, key, new)? };
             if owner.is_some_and(|owner| kept.contains(&owner)) {

@@ -24,7 +24,8 @@ use crate::python::host::Any;
 const PAGE_KEYS: usize = 1024;
 
 /// To find out whether an ancestor of an object is being erased, the worker loads at most this many
-/// ancestors.
+/// ancestors. The ancestors are the parent to which the object refers through an index, the parent
+/// of that parent, and so on.
 const ANCESTORS_MAX: usize = 100;
 
 /// An object that refers to a parent, with the index entry that holds this reference.
@@ -58,8 +59,8 @@ pub(super) fn parent(objects: &Objects, index: &Index, values: &Any<'_>) -> PyRe
     Ok(index.python.parent_name(values.py(), values)?.map(|name| Key::new(class, &name)))
 }
 
-/// Whether an object descends from an object that is being erased, so that the erasure would reach
-/// it.
+/// Whether an object refers, directly or through further parents, to an object that is being
+/// erased, so that the erasure would reach it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ancestry {
     Erased,
@@ -88,9 +89,9 @@ pub(crate) fn ancestry(py: Python<'_>, objects: &Objects, object: &Object) -> Py
     Ok(Ancestry::Erased)
 }
 
-/// Call this when an object is removed without being erased. If its class has a cascading
-/// reference, the class's header records that. A later erasure of a former parent can't find the
-/// removed object, and must warn of that.
+/// Call this when an object is removed without being erased. If its class has an index with
+/// `on_remove="cascade"`, the class's header records that. A later erasure of a former parent can't
+/// find the removed object, and must warn of that.
 pub(crate) fn note_removal(objects: &Objects, key: &Key) {
     let mut references = key.class.indexes.iter().filter_map(|index| index.reference.as_ref());
     if references.any(|it| it.cascades) && !is_being_erased(objects, key) {
@@ -98,9 +99,11 @@ pub(crate) fn note_removal(objects: &Objects, key: &Key) {
     }
 }
 
-/// Returns the descendant classes of `erased` that have ever had an object removed without an
-/// erasure. The history may still have data of such an object, which erasing its ancestor would
-/// miss.
+/// Returns the classes whose objects a removal of an `erased` object reaches through indexes with
+/// `on_remove="cascade"`, directly or through further classes. A class is listed only if one of its
+/// objects was ever removed without being erased. The history may still have data of that object.
+/// Erasing the object's former parent would miss that data, because no index links the two any
+/// more.
 pub(crate) fn with_unerased_removals<'a>(objects: &'a Objects, erased: &Class) -> Vec<&'a str> {
     let children_of = |parent: &Class| {
         let is_child = |class: &&Arc<Class>| {
@@ -151,8 +154,9 @@ fn stored_parent(
     parent(objects, index, &pairs::load(py, objects, child, &record.value)?.get_item(1)?)
 }
 
-/// Returns the first `count` children of `parent` whose references have this `rule`. A child
-/// appears several times if it has several such references.
+/// Returns the first `count` objects that refer to `parent` through an index (its children), and
+/// whose references have this `rule`. A child appears several times if it has several such
+/// references.
 pub(crate) fn children<'a>(
     py: Python<'_>,
     objects: &'a Objects,
@@ -182,8 +186,8 @@ fn refers_to(index: &Index, parent: &Class, rule: OnRemove) -> bool {
     })
 }
 
-/// Fails if the object can't be removed, because another object has a reference to it that does not
-/// cascade.
+/// Fails if the object can't be removed, because another object has a reference to it that lacks
+/// `on_remove="cascade"`.
 pub(crate) fn check_removal(py: Python<'_>, objects: &Objects, key: &Key) -> PyResult<()> {
     let mut count = 2;
     loop {
@@ -214,8 +218,8 @@ pub(crate) fn check_creation(py: Python<'_>, objects: &Objects, key: &Key) -> Py
     if objects.exists(key) {
         return Ok(());
     }
-    // If the cascade has not begun and no child exists, an undo has reverted the creation of the
-    // object and its children, and its removal. The name is free then.
+    // If the removal of the children has not begun and no child exists, an undo has reverted the
+    // creation of the object and its children, and its removal. The name is free then.
     if cascade.has_begun || !children(py, objects, key, OnRemove::Cascade, 1)?.is_empty() {
         return Err(BrokenReferenceError::new_err(format!(
             "{} was removed, and its children are still being removed: create it in a later call",

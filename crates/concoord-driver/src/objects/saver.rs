@@ -43,8 +43,9 @@ use crate::python::host::Rules;
 /// All replicas must agree on this number, so only a new cluster version may change it.
 const EARLY_VALUES_MAX: usize = 4096;
 
-/// An object that contains more values than this is not checked for being data-only. After it is
-/// pickled, it is loaded again, like an object with code of its own for pickling.
+/// An object that contains more values than this is not checked for being data-only (loadable
+/// without code of a user). After it is pickled, it is loaded again, like an object with code of
+/// its own for pickling.
 const VALUES_MAX: usize = 1 << 18;
 
 /// A large object, which a forked process saves, stays large as long as its record has more bytes
@@ -126,7 +127,8 @@ impl Pickled {
 
 #[derive(Default)]
 pub(crate) struct Saver {
-    /// The large objects of the unfinished checkpoint. A forked process saves them.
+    /// The large objects (above 1 MiB, without sets or a `SortedDict`) of the unfinished
+    /// checkpoint. A forked process saves them.
     large: Vec<Arc<Object>>,
     /// The objects that the unfinished checkpoint could not save.
     unsaved: Vec<Arc<Object>>,
@@ -137,8 +139,8 @@ pub(crate) struct Saver {
 }
 
 /// An object whose pickling has hung. The other objects of its class probably run the same code
-/// when they are pickled. So checkpoints save only data-only objects of that class, until this
-/// object is removed, or until it has changed and five minutes have passed.
+/// when they are pickled. So checkpoints save only the objects of that class that load without code
+/// of a user, until this object is removed, or until it has changed and five minutes have passed.
 struct Hung {
     object: Arc<Object>,
     version: u64,
@@ -183,9 +185,9 @@ impl Saver {
         objects.changed().is_early_save_due()
     }
 
-    /// Saves the small data-only objects that have changed recently, between two checkpoints. If
-    /// the entry's first step `is_skipped`, this saving may be what has crashed the workers. The
-    /// objects are then left to the next checkpoint.
+    /// Saves the small, recently changed objects that load without code of a user, between two
+    /// checkpoints. If the entry's first step `is_skipped`, this saving may be what has crashed the
+    /// workers. The objects are then left to the next checkpoint.
     pub(crate) fn save_early(py: Python<'_>, objects: &Objects, is_skipped: bool) -> PyResult<()> {
         let recent = objects.changed().take_recent();
         if is_skipped {
@@ -207,9 +209,9 @@ impl Saver {
         Ok(())
     }
 
-    /// Begins a checkpoint: saves all changed objects except the large ones, which are left to a
-    /// forked process. The replica is shown which object is being saved, so the cluster can agree
-    /// to skip an object whose pickling hangs.
+    /// Begins a checkpoint: saves all changed objects except the large ones (above 1 MiB, without
+    /// sets or a `SortedDict`), which are left to a forked process. The replica is shown which
+    /// object is being saved, so the cluster can agree to skip an object whose pickling hangs.
     pub(crate) fn begin(
         &mut self,
         py: Python<'_>,
@@ -422,8 +424,8 @@ fn contents_of<'py>(py: Python<'py>, object: &Object) -> PyResult<Bound<'py, Con
 }
 
 /// Saves an object without loading it again, and returns the size of its record. This works if the
-/// object was removed, or if it is small and data-only, with at most `values_max` values. Returns
-/// `None` for any other object.
+/// object was removed, or if it is small and data-only (it loads without code of a user), with at
+/// most `values_max` values. Returns `None` for any other object.
 fn save_data_only(
     py: Python<'_>,
     objects: &Objects,
@@ -459,8 +461,8 @@ fn save_data_only(
     Ok(Some(bytes))
 }
 
-/// Pickles an object, and adds the types in it to the list of its class. Returns `None` unless the
-/// object is small and data-only (it loads without code of a user).
+/// Pickles an object, and adds the types in it to its class's list of stored types. Returns `None`
+/// unless the object is small and data-only (it loads without code of a user).
 fn data_only_record(
     py: Python<'_>,
     objects: &Objects,
@@ -482,7 +484,8 @@ fn data_only_record(
 }
 
 /// Lists the containers and instances in an object, including its parked calls, timers and locks.
-/// Returns `None` unless all of them are data-only, with at most `values_max` values in total.
+/// Returns `None` unless all of them are data-only (they load without code of a user), with at most
+/// `values_max` values in total.
 fn data_only_parts(
     py: Python<'_>,
     objects: &Objects,
@@ -512,7 +515,8 @@ fn large_record(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<
     Ok(Some(pickled.into_record(true)))
 }
 
-/// Writes the header and the list of types of each class.
+/// Writes two records for each class: its header, and the list of the types that its records
+/// contain.
 fn save_class_records(py: Python<'_>, objects: &Objects, rules: Rules) -> PyResult<()> {
     let records = objects.records();
     for class in &objects.classes().as_loaded {

@@ -24,7 +24,7 @@ const SWEPT_MAX: usize = 10_000;
 pub(crate) struct SetAside {
     objects: BTreeMap<String, Unloaded>,
     /// The ended sessions for which `__concoord_lost__` was called on the other objects of the
-    /// class, but not on the objects that are set aside.
+    /// class, but not on the objects that are set aside because they failed to load.
     swept: Vec<u64>,
     /// The calls that were cancelled but are still parked, because their object could not be
     /// loaded. The key is the object's name. An entry may remain for a while after its object is
@@ -108,8 +108,8 @@ impl SetAside {
         self.cancelled.remove(name).unwrap_or_default()
     }
 
-    /// Removes an object from this list, because it has been loaded after all. Returns the cleanup
-    /// that it has missed; `None` if the object was not set aside.
+    /// Removes an object from the objects that have failed to load, because it has been loaded
+    /// after all. Returns the cleanup that it has missed; `None` if the object was not set aside.
     pub(super) fn take_back(&mut self, name: &str) -> Option<Missed> {
         let Unloaded { ended, .. } = self.objects.remove(name)?;
         Some(Missed { ended, swept: std::mem::take(&mut self.swept) })

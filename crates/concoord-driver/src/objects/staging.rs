@@ -53,8 +53,8 @@ impl Staging {
         Some(postcard::from_bytes(&record.value).expect("a worker has written it"))
     }
 
-    /// Stores this list at the end of a call that has added a part, and restarts the time until the
-    /// parts expire.
+    /// Stores this list of the restore's uploaded parts at the end of a call that has added a part,
+    /// and restarts the time until the parts expire.
     pub(crate) fn save(mut self, objects: &Objects, key: &Key, number: u64, clock_ms: u64) {
         self.parts += 1;
         self.expires_ms = clock_ms + KEEP_MS;
@@ -88,14 +88,14 @@ impl Staging {
         record
     }
 
-    /// Removes the `SortedDict` that has this id in the backup from the list, and returns it.
-    /// [`Staging::end`] then leaves its items alone.
+    /// Removes the `SortedDict` that has this id in the backup from the list of uploaded parts, and
+    /// returns it. [`Staging::end`] then leaves its items alone.
     pub(crate) fn take(&mut self, id: u64) -> Option<Staged> {
         self.mappings.remove(&id)
     }
 
-    /// Ends the restore: deletes this list, and drops all parts that [`Staging::take`] has not
-    /// taken.
+    /// Ends the restore: deletes the list of its uploaded parts, and drops all parts that
+    /// [`Staging::take`] has not taken.
     pub(crate) fn end(self, objects: &Objects, key: &Key, number: u64) {
         for staged in self.record.iter().chain(self.mappings.values()) {
             mappings::drop_one(objects, key, &Mapping::without_head(staged.id, staged.length));

@@ -30,7 +30,8 @@ pub(crate) struct Sweep {
 #[derive(Clone, PartialEq, Eq, FromPyObject, IntoPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct Walk {
-    /// How many sessions, from the beginning of `Sweep::pending`, this pass serves.
+    /// For how many ended sessions, from the beginning of `Sweep::pending`, this pass calls the
+    /// hook.
     pub(crate) sessions: usize,
     pub(crate) next_key: Vec<u8>,
 }
@@ -83,8 +84,9 @@ impl Sweep {
         self.pending.iter().skip(first).copied().collect()
     }
 
-    /// Returns the pass over all objects that is under way. If there is none, returns a new pass
-    /// for all pending sessions.
+    /// Returns the running pass that calls `__concoord_lost__` on all objects of the class. If
+    /// there is none, returns a new pass for all ended sessions that some objects may not have been
+    /// told about yet.
     pub(crate) fn walk(&self) -> Walk {
         let new = || Walk { sessions: self.pending.len(), next_key: Vec::new() };
         self.walk.clone().unwrap_or_else(new)

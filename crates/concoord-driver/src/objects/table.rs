@@ -32,8 +32,8 @@ use crate::python::cells::Exclusive;
 use crate::python::errors::{describe, exit_if_out_of_memory};
 use crate::python::host::{Host, Rules};
 
-/// The marker that follows the pickle in the record of a large object. A pickle always ends with a
-/// dot, so the marker can't be mistaken for a part of it.
+/// The marker that follows the pickle in the record of a large object, which a forked process
+/// saves. A pickle always ends with a dot, so the marker can't be mistaken for a part of it.
 pub(super) const LARGE: &[u8] = b"L";
 
 /// The lowest number that `Objects::unique_number` gives to a timer. Old cluster versions and
@@ -92,8 +92,8 @@ impl Objects {
         })
     }
 
-    /// Reads the headers again and empties the caches, after a patch has replaced records. Changed
-    /// objects stay in memory.
+    /// Reads the headers again and empties the caches, after records were replaced by records from
+    /// the leader or from an earlier worker (a patch). Changed objects stay in memory.
     pub(super) fn reload(&self, py: Python<'_>) -> PyResult<()> {
         self.headers.reload(py, &self.host, &self.classes, &self.records)?;
         self.wait_indexes.forget_loaded();

@@ -30,12 +30,14 @@ use crate::base::classes::Class;
 use crate::pickling::parts::Parts;
 use crate::python::cells::Exclusive;
 
-/// Limits for the list, which counts as unknown beyond them. They are needed because a program may
-/// use arbitrary data as the names of a timer's keyword arguments.
+/// Limits for a class's list of the types and timers that its records contain. Beyond these limits,
+/// the list counts as unknown. The line of a timer has the names of its keyword arguments. A
+/// program may use arbitrary data as such names, so the list could otherwise grow without bound.
 const LINES_MAX: usize = 4096;
 const LINE_BYTES_MAX: usize = 512;
 
-/// The list of types of each class, at the position of the class's number.
+/// For each class, the list of the types and timers that its records may contain, at the position
+/// of the class's number.
 pub(super) struct TypeLists(Exclusive<Vec<TypeList>>);
 
 impl TypeLists {
@@ -52,8 +54,8 @@ impl TypeLists {
         Self(Exclusive::new(lists))
     }
 
-    /// Adds to the list of `class` the types in a saved value, and the signatures of the value's
-    /// timers.
+    /// Notes that the records of `class` contain the types in a saved value, and the signatures of
+    /// the value's timers.
     pub(super) fn add(&self, class: &Class, parts: &Parts, timers: &[String]) {
         self.of(class, |list| list.add(parts, timers));
     }
@@ -62,13 +64,14 @@ impl TypeLists {
         self.of(class, TypeList::add_unknown);
     }
 
-    /// At a checkpoint, writes the list of a class that has objects, if the list has changed.
+    /// At a checkpoint, writes the list of the stored types and timers of a class that has objects,
+    /// if the list has changed.
     pub(super) fn save(&self, class: &Class, records: &Records) {
         self.of(class, |list| list.save(class, records));
     }
 
-    /// Replaces [`TypeLists::save`] in a cluster version that stores no lists. The list then counts
-    /// as unknown.
+    /// Replaces [`TypeLists::save`] in a cluster version that stores no lists of types. The list
+    /// then counts as unknown.
     pub(super) fn leave_unsaved(&self, class: &Class) {
         self.of(class, |list| {
             list.add_unknown();
@@ -76,7 +79,8 @@ impl TypeLists {
         });
     }
 
-    /// At a checkpoint, empties the list of a class that has no objects, and deletes its record.
+    /// At a checkpoint, empties the list of the stored types and timers of a class that has no
+    /// objects, and deletes its record.
     pub(super) fn clear(&self, class: &Class, records: &Records) {
         let old = self.of(class, std::mem::take);
         if old.record.is_some() {
@@ -94,10 +98,10 @@ struct TypeList {
     lines: BTreeSet<String>,
     /// The types that are in `lines` already, each identified by the address of its `Layout`.
     listed: HashSet<usize>,
-    /// The text of the list as it was last written to its record.
+    /// The text of the list of types and timers as it was last written to its record.
     record: Option<String>,
-    /// Whether any object of the class was saved since the last checkpoint. If not, the list need
-    /// not be written.
+    /// Whether any object of the class was saved since the last checkpoint. If not, the class's
+    /// list of types need not be written.
     is_used: bool,
 }
 

@@ -55,7 +55,8 @@ impl Window {
         Self { keys: BTreeSet::new(), end: Some(keys::join(DUE, &[first], "")) }
     }
 
-    /// Reads the next keys from the records, if the window is empty and the index may have more.
+    /// Reads the next keys from the records, if this cache of the earliest timers is empty and the
+    /// index may have more.
     fn refill(&mut self, records: &Records, class: &Class, clock: Clock) {
         if !self.keys.is_empty() {
             return;
@@ -135,8 +136,9 @@ impl WaitIndexes {
         }
     }
 
-    /// Empties the caches of the indexes, after a patch has replaced records. A patch directly
-    /// follows a checkpoint, so no object has outdated keys then.
+    /// Empties the caches of the indexes, after a patch has replaced records by the leader's or an
+    /// earlier worker's. A patch directly follows a checkpoint, so no object has outdated keys
+    /// then.
     pub(super) fn forget_loaded(&self) {
         self.windows.with(HashMap::clear);
         self.failed.with(|count| *count = None);

@@ -132,8 +132,8 @@ pub(crate) fn restore_staged(
         if staged.length == mapping.length() { Ok(Vec::new()) } else { runtime_error(LACKS_ITEMS) }
     })?;
     staging.end(objects, key, number);
-    // If the class had no objects at a checkpoint since the items were stored, its list of types
-    // was emptied then. The list may therefore lack the types in these items.
+    // If the class had no objects at a checkpoint since the items were stored, its list of the
+    // types in its records was emptied then. The list may therefore lack the types in these items.
     objects.forget_types(&key.class);
     Ok(existed)
 }

@@ -25,7 +25,7 @@ use super::parts::Layouts;
 use crate::python::host::{Any, Host};
 
 /// This module handles only pickles that are shorter than this. From this size on, `pickle` would
-/// split its output into several frames.
+/// split its output into several frames (the chunks of the pickle protocol).
 const BYTES_MAX: usize = 64 << 10;
 
 /// Why this module gives up on a value, and leaves it to Python's `pickle`.

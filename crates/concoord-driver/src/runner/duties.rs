@@ -74,9 +74,9 @@ impl Kind {
     }
 }
 
-/// The duties for a client's call in the log. The runner neither records the call in the history
-/// nor publishes its events. The surrounding step does both, because only the step has the encoded
-/// outcome.
+/// What the runner does around a client's call in the log. The runner neither records the call in
+/// the history nor publishes its events. The surrounding step does both, because only the step has
+/// the encoded outcome.
 const CALL: Duties = Duties {
     block: Block::Refuse,
     limit: Limit::OfStep,
@@ -89,8 +89,9 @@ const CALL: Duties = Duties {
     removals: Removals::OfOuter,
 };
 
-/// The duties for a read outside of the log. The runner checks neither blocks nor guards: the
-/// replica refuses a blocked read itself, and sends a guarded read through the log.
+/// What the runner does around a read outside of the log. The runner checks neither whether the
+/// method is blocked, nor a fencing token that guards the call: the replica refuses a blocked read
+/// itself, and sends a guarded read through the log.
 const READ: Duties = Duties {
     block: Block::Ignore,
     limit: Limit::OfStep,
@@ -127,8 +128,8 @@ const INNER_CALL: Duties = Duties {
     removals: Removals::OwnObject,
 };
 
-/// The duties for a unit that is only a part of the surrounding unit or step, and so needs nothing
-/// but its frame.
+/// What the runner does around a unit that is only a part of the surrounding unit or step, and so
+/// needs nothing but its frame.
 const NONE: Duties = Duties {
     block: Block::Ignore,
     limit: Limit::OfOuter,

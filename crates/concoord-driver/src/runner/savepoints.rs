@@ -69,27 +69,28 @@ impl Savepoints {
         self.0.with(|state| state.stack.pop().expect("a savepoint is open").images)
     }
 
-    /// Whether the innermost savepoint still needs a before image of this object. False if no
-    /// savepoint is open.
+    /// Whether the innermost savepoint still needs a before image of this object: a copy of its
+    /// state for an undo. False if no savepoint is open.
     pub(super) fn needs(&self, key: &Key) -> bool {
         self.0.with(|state| state.stack.last().is_some_and(|it| !it.images.contains_key(key)))
     }
 
-    /// Adds the before image of an object to the innermost savepoint, which must not have one yet.
+    /// Adds the before image of an object (its copy for an undo) to the innermost savepoint, which
+    /// must not have one yet.
     pub(super) fn add(&self, key: Key, image: BeforeImage) {
         self.0.with(|state| {
             state.stack.last_mut().expect("a savepoint is open").images.insert(key, image)
         });
     }
 
-    /// Whether any before image of the object leaves out the item with this number, because the
-    /// item was on the shelf of unused items.
+    /// Whether any before image (copy for an undo) of the object leaves out the item with this
+    /// number, because the item was on the shelf of unused items.
     pub(super) fn lack_item(&self, key: &Key, number: usize) -> bool {
         self.0.with(|state| state.images_of(key).any(|image| image.lacks_item(number)))
     }
 
-    /// Adds the image of an item to each before image of the object that has left out the item with
-    /// this number.
+    /// Adds the copy of an item to each before image (copy for an undo) of the object that has left
+    /// out the item with this number.
     pub(super) fn add_item(&self, key: &Key, number: usize, item: &Arc<ItemImage>) {
         self.0.with(|state| {
             for image in state.images_of(key).filter(|image| image.lacks_item(number)) {

@@ -118,8 +118,8 @@ impl<'a, 'py> Step<'a, 'py> {
         }
     }
 
-    /// Call this after the late timers and hooks have run, and before the step's own work, such as
-    /// the client's call.
+    /// Call this after the overdue timers and the hooks for ended sessions have run, and before the
+    /// step's own work, such as the client's call.
     pub(crate) fn begin_own_work(&self) -> PyResult<()> {
         reseed(self.py, self.runner, &Seed::Step(&self.call.step))?;
         self.runner.notes.begin_own(self.call.step.call());

@@ -87,7 +87,8 @@ pub(crate) fn with_savepoint<T>(
     }
     records.end_savepoint();
     // Copy the exception's values while the savepoint is still open. Copying may run code of a user
-    // that fetches items of a `SortedDict`, and the before images must include those items.
+    // that fetches items of a `SortedDict`, and the savepoint's copies of the objects must include
+    // those items.
     let copies = match &result {
         Err(cause) if is_undone => Copies::of(py, runner, cause),
         Ok(_) | Err(_) => Ok(None),
@@ -121,8 +122,8 @@ pub(crate) fn on_signal<T>(
     with_savepoint(py, runner, Owner::Method, code, |result| signal.is_in(py, result))
 }
 
-/// Makes the next changes of an object undoable: gives the innermost savepoint a before image of
-/// the object, unless it has one.
+/// Makes the next changes of an object undoable: gives the innermost savepoint a before image (a
+/// copy of the present state) of the object, unless it has one.
 pub(crate) fn prepare(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> PyResult<()> {
     if !runner.savepoints.needs(&object.key) {
         return Ok(());
@@ -169,8 +170,8 @@ fn take_image(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> PyResult
         return take(None);
     }
     match take(Some(arguments.list.unbind())) {
-        // The timer must run even if its arguments can't be pickled. So take the image again
-        // without them.
+        // The timer must run even if its arguments can't be pickled. So copy the object for the
+        // undo again, without them.
         Err(error) if error.is_instance_of::<PyException>(py) => {
             exit_if_out_of_memory(py, &error);
             object.take_timer_arguments();
@@ -180,8 +181,8 @@ fn take_image(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> PyResult
     }
 }
 
-/// Returns the exception for a call that can't run, because taking its object's before image has
-/// failed with `reason`.
+/// Returns the exception for a call that can't run, because copying its object for a possible undo
+/// has failed with `reason`.
 fn no_image(py: Python<'_>, runner: &Runner, object: &Object, reason: PyErr) -> PyErr {
     if runner.rules().contains_failures {
         exit_if_out_of_memory(py, &reason);

@@ -23,12 +23,12 @@ use crate::base::classes::Key;
 use crate::base::shelf::Shelved;
 use crate::objects::pairs::Pair;
 
-/// With at most this many open items, copying all of them is faster than checking which ones are
-/// unused.
+/// With at most this many open items (the `SortedDict` items that running methods have fetched),
+/// copying all of them is faster than checking which ones are unused.
 const OPEN_MAX: usize = 8;
 
-/// Moves the open items of an object to which no code refers onto the object's shelf. Savepoints
-/// then don't copy these items.
+/// Moves the fetched `SortedDict` items of an object to which no code refers any more onto the
+/// object's shelf of unused items. Savepoints then don't copy these items.
 pub(crate) fn put_away(py: Python<'_>, runner: &Runner, owner: &Key) -> PyResult<()> {
     let Some(open) = runner.frames().open_items(py, owner) else { return Ok(()) };
     if open.len() <= OPEN_MAX || !runner.rules().puts_items_away {
@@ -48,8 +48,8 @@ pub(crate) fn put_away(py: Python<'_>, runner: &Runner, owner: &Key) -> PyResult
     Ok(())
 }
 
-/// Moves an item from the shelf of unused items back to the open items, if it is on the shelf.
-/// Savepoints that have left the item out get a copy of it now.
+/// Moves an item from the shelf of unused items back to the open items (which methods may change in
+/// place), if it is on the shelf. Savepoints that have left the item out get a copy of it now.
 pub(crate) fn take_out(py: Python<'_>, runner: &Runner, owner: &Key, key: &[u8]) -> PyResult<()> {
     let shelved = runner.frames().with_shelf(owner, |shelf| shelf.take(key));
     let Some(Shelved { pair, number }) = shelved.flatten() else { return Ok(()) };
@@ -63,7 +63,8 @@ pub(crate) fn take_out(py: Python<'_>, runner: &Runner, owner: &Key, key: &[u8])
     Ok(())
 }
 
-/// Calls [`take_out`] for each item on the object's shelf whose record key begins with `prefix`.
+/// Calls [`take_out`] for each item on the object's shelf of unused items whose record key begins
+/// with `prefix`.
 pub(crate) fn take_all_out(
     py: Python<'_>,
     runner: &Runner,

@@ -27,8 +27,8 @@ pub(super) struct Woken(Exclusive<State>);
 
 #[derive(Default)]
 struct State {
-    /// The earlier woken calls, whose results have been copied. A later change or undo of an object
-    /// can't alter these results.
+    /// The parked calls that have ended earlier in this step, and whose results have been copied. A
+    /// later change or undo of an object can't alter these results.
     detached: Vec<WokenCall>,
     later: Vec<WokenCall>,
     watched: Option<Arc<Object>>,
@@ -36,21 +36,22 @@ struct State {
 
 impl Woken {
     /// Notes that parked calls may end in this object next. First collects the ended calls of any
-    /// other object that was watched.
+    /// other object for which this was called before.
     pub(super) fn watch(&self, py: Python<'_>, host: &Host, object: &Arc<Object>) -> PyResult<()> {
         self.turn_to(py, host, &object.key)?;
         self.0.with(|state| state.watched.replace(Arc::clone(object)));
         Ok(())
     }
 
-    /// Call this before the step works on the object `key`. If another object is being watched,
-    /// collects the parked calls that have ended there.
+    /// Call this before the step works on the object `key`. If another object was last passed to
+    /// [`Woken::watch`], collects the parked calls that have ended there.
     pub(super) fn turn_to(&self, py: Python<'_>, host: &Host, key: &Key) -> PyResult<()> {
         let left = self.0.with(|state| state.watched.take_if(|watched| watched.key != *key));
         self.collect_from(py, host, left)
     }
 
-    /// Collects the parked calls that have ended in the watched object, and stops watching it.
+    /// Collects the parked calls that have ended in the object that was last passed to
+    /// [`Woken::watch`], and stops watching it.
     pub(super) fn collect(&self, py: Python<'_>, host: &Host) -> PyResult<()> {
         self.collect_from(py, host, self.0.with(|state| state.watched.take()))
     }

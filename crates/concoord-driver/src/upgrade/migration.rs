@@ -92,8 +92,8 @@ struct MigratedItem<'py> {
     pair: Option<Any<'py>>,
 }
 
-/// Reads the stored records of one page. Returns a function that converts them for the new worker.
-/// The caller runs that function in a forked process.
+/// Reads the stored records of one page (a batch of records to migrate). Returns a function that
+/// converts them for the new worker. The caller runs that function in a forked process.
 pub(crate) fn export(
     py: Python<'_>,
     objects: &Objects,
@@ -154,8 +154,9 @@ fn stored_page<'a>(
     page
 }
 
-/// Reads an exported page from `pipe`, converts it with the new code, and writes the resulting
-/// records. They replace any earlier migration of the same records.
+/// Reads a batch of records from `pipe`, where the old worker has exported it, converts it with the
+/// new code, and writes the resulting records. They replace any earlier migration of the same
+/// records.
 pub(crate) fn migrate(
     py: Python<'_>,
     objects: &Objects,

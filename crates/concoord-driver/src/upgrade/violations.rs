@@ -36,8 +36,8 @@ const INVALID: &str = "objects have invalid keys";
 pub(crate) struct Violations {
     /// The names of the classes that were migrated.
     classes: BTreeSet<String>,
-    /// The keys in unique indexes that two objects have shared at some time, each with a
-    /// description of its index.
+    /// The keys in unique indexes that two objects have shared at some time during the migration,
+    /// each with a description of its index.
     duplicates: BTreeMap<DuplicateKey, String>,
     /// The objects that have an invalid key, each with its error message.
     invalid: BTreeMap<ObjectName, String>,

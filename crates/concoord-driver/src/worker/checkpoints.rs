@@ -44,7 +44,8 @@ impl Checkpoints {
     }
 
     /// Saves the changed objects, and begins to write the changed records to the pipe that came
-    /// with the current request. If there are large objects, a forked process does the writing.
+    /// with the current request. If there are large objects (above 1 MiB), a forked process does
+    /// the writing.
     pub(super) fn begin(
         &mut self,
         py: Python<'_>,

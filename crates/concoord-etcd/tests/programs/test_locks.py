@@ -1,4 +1,4 @@
-"""The services Lock and Election answer like those of etcd."""
+"""The services Lock and Election give the same answers as in etcd."""
 
 import base64
 import contextlib

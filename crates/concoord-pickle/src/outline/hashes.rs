@@ -42,8 +42,8 @@ pub(super) struct Hashes<'a> {
     path: Vec<Visit>,
     /// The parts (the child nodes) of all nodes in `path`, in one list.
     parts: Vec<Node>,
-    /// The nodes that the search has reached, but whose strongly connected component is not
-    /// complete yet.
+    /// The nodes that the depth-first search has reached, but whose strongly connected component is
+    /// not complete yet.
     open: Vec<Node>,
     /// The final hash of each node in a cycle, by its signature. An equal node outside of the cycle
     /// has the same signature, and must get the same hash.
@@ -137,8 +137,9 @@ impl<'a> Hashes<'a> {
             distinct.sort_unstable();
             distinct.dedup();
             if distinct.len() == colour_count || round == ROUNDS_MAX {
-                // Hash the set of the new colours. They are one round ahead of `colours`, so they
-                // also cover how the nodes of those colours refer to each other.
+                // Hash the set of the new colours (the provisional hashes of the nodes). They are
+                // one round ahead of `colours`, so they also cover how the nodes of those colours
+                // refer to each other.
                 break distinct.into_iter().fold(0, hash_pair);
             }
             colours = next;

@@ -70,7 +70,7 @@ impl<'a> ObjectRecord<'a> {
         let names = WAITS.into_iter().chain(std::iter::repeat(FAILED_TIMERS));
         for (name, &value) in names.zip(self.pickle.items(self.waits)) {
             // Leave out an empty part, such as an empty list of timers. It must not differ from a
-            // record that stores no waits at all.
+            // record that stores no parked calls, timers or locks at all.
             if !self.is_empty(value) {
                 parts.push(Part { name, value });
             }

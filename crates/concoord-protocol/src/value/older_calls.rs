@@ -1,4 +1,4 @@
-//! Takes out of a call what only replicas from version 4 on understand.
+//! Removes from a call the parts that only replicas of cluster version 4 or later understand.
 
 use bytes::Bytes;
 
@@ -6,14 +6,16 @@ use super::{Arguments, Value, common, zones};
 use crate::call::Call;
 use crate::operation::Operation;
 
-/// The uncompared attribute in which a key of a `Map` lists the fields that have their defaults.
+/// The attribute in which a key of a `Map` lists its fields that have their default values. The
+/// attribute is ignored when keys are compared.
 pub const DEFAULTS: &str = "__defaults__";
 
 const MAP: &str = "concoord.object.map.Map";
 
 impl Call {
-    /// Returns this call without the names of zones and the lists of defaults; `None` if it has
-    /// neither. A call with a [`common`] value becomes a call that is refused.
+    /// Returns this call without the names of time zones, and without the lists of fields with
+    /// default values in the keys of a `Map`; `None` if it has neither. A call with a [`common`]
+    /// value, such as a `deque`, becomes a call that is refused.
     #[must_use]
     pub fn before_version_4(&self) -> Option<Self> {
         if common::is_in(self) {
@@ -33,7 +35,8 @@ impl Call {
     }
 }
 
-/// Lets `change` edit the values of the arguments, if they may have a list.
+/// Lets `change` edit the values of the arguments, if they may contain a list of the fields with
+/// default values.
 fn rewrite(encoded: &[u8], change: impl Fn(&mut [Value])) -> Option<Bytes> {
     encoded.windows(DEFAULTS.len()).find(|window| *window == DEFAULTS.as_bytes())?;
     let mut arguments = Arguments::decode(encoded).ok()?;

@@ -26,7 +26,8 @@ pub(super) const PIECE_BYTES: usize = 16 << 10;
 /// The sending end of the stream to another replica.
 pub(super) struct PeerStream {
     pub(super) connection: Rc<Connection>,
-    /// Earlier releases know no pieces, so nothing overtakes on streams to them.
+    /// Whether the peer accepts a message in several pieces. Earlier releases don't, so no urgent
+    /// message overtakes others on a stream to them.
     takes_pieces: bool,
     /// The encoded messages that are not urgent and wait to be sent. The beginning of the first
     /// message may have been sent already.

@@ -19,8 +19,8 @@ use crate::net::connection::Connection;
 
 pub(super) struct Platforms {
     own: watch::Sender<Platform>,
-    /// For each peer, the difference of platforms that was last logged. This avoids logging the
-    /// same warning again after a reconnection.
+    /// For each peer, the difference of platforms (such as other time zone data) that was last
+    /// logged. This avoids logging the same warning again after a reconnection.
     logged: RefCell<BTreeMap<Address, String>>,
 }
 
@@ -29,8 +29,9 @@ impl Platforms {
         Self { own, logged: RefCell::default() }
     }
 
-    /// Sends this replica's platform to a peer, now and after each change. `connection` is the
-    /// connection that the peer has opened. Never returns.
+    /// Sends this replica's platform (the versions of its time zone data and the like) to a peer,
+    /// now and after each change. `connection` is the connection that the peer has opened. Never
+    /// returns.
     pub(super) async fn tell(&self, peer: &Member, connection: &Connection) -> Infallible {
         let mut own = self.own.subscribe();
         loop {
@@ -42,8 +43,8 @@ impl Platforms {
         }
     }
 
-    /// Compares the platforms of this replica and a peer whenever either changes, and logs any
-    /// difference. Never returns.
+    /// Compares the platforms (the versions of time zone data and the like) of this replica and a
+    /// peer whenever either changes, and logs any difference. Never returns.
     pub(super) async fn compare(
         &self,
         peer: &Address,

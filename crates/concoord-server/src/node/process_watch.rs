@@ -38,7 +38,7 @@ async fn wait_for_exit(process: &Process) -> io::Result<()> {
     let Some(exit) = watch_exit(process.pid, process.started)? else { return Ok(()) };
     #[expect(
         deprecated,
-        reason = "its replacement is unsafe for descriptors that may be closed early; one that is owned is not"
+        reason = "its replacement is unsafe because a descriptor may be closed early; an owned descriptor can't be"
     )]
     let exit = AsyncFd::with_interest(exit, Interest::READABLE)?;
     exit.readable().await.map(drop)

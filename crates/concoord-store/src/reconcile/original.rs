@@ -18,8 +18,9 @@ use crate::table::Summary;
 #[derive(Debug)]
 pub struct Original {
     view: View,
-    /// The summary of the records that the first, coarse pass over the current table has read so
-    /// far. At the end of the table it must equal the stored summary, or else the table is damaged.
+    /// The summary (the sums of the hashes) of the records that the first, coarse pass over the
+    /// current table has read so far. At the end of the table it must equal the stored summary, or
+    /// else the table is damaged.
     covered: Summary,
     /// The large record of which the last answer has sent only a part. It is kept so that the next
     /// answer need not read it again.

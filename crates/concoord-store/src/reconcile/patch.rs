@@ -63,8 +63,8 @@ pub enum Patching {
 #[derive(Debug)]
 struct TablePatch {
     search: Search,
-    /// The keys that are known to differ, and whose records must still be fetched from the
-    /// original.
+    /// The keys that are known to differ, and whose records must still be fetched from the store
+    /// that counts as correct.
     missing: VecDeque<Bytes>,
     /// The bytes of the record for the first key in `missing` that have arrived so far. A large
     /// record arrives in several pieces.
@@ -72,8 +72,9 @@ struct TablePatch {
     changes: Changes,
     bytes: usize,
     target: Target,
-    /// The summary that the local table would have with all changes collected so far. At the end it
-    /// must equal `wanted`, the summary of the original.
+    /// The summary (the sums over the records) that the local table would have with all changes
+    /// collected so far. At the end it must equal `wanted`, the summary of the table in the other
+    /// store.
     patched: Summary,
     wanted: Summary,
 }
@@ -206,7 +207,7 @@ impl Patch {
 
 impl TablePatch {
     /// Adds a received piece to the record for the first key in `missing`. With the last piece, the
-    /// record becomes a change. `None` means that the original has no such record, so the local
+    /// record becomes a change. `None` means that the other store has no such record, so the local
     /// record is deleted.
     fn add(&mut self, piece: Option<Piece>, copy: &View) -> Result<(), StoreError> {
         if let Some(piece) = &piece {

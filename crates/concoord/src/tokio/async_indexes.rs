@@ -8,7 +8,7 @@ use super::Client;
 use crate::indexes::Wanted;
 use crate::{Error, Find, Page, Value, ValuePage};
 
-#[expect(clippy::missing_errors_doc, reason = "each method has those of a call")]
+#[expect(clippy::missing_errors_doc, reason = "each method has the errors of a call")]
 impl Client {
     /// Returns one page of a search, as [`crate::Client::find`] does.
     pub async fn find(&self, find: &Find) -> Result<Page, Error> {

@@ -32,21 +32,23 @@ const TOLERANCE_MS: u64 = 500;
 #[derive(Default)]
 pub(super) struct AgreedTime {
     offset_ms: Option<i64>,
-    /// The offset of this replica's own clock, if the last majority of clocks disagreed with it.
+    /// The offset of this replica's wall clock from its monotonic time, if the last majority of
+    /// clocks disagreed with it.
     overruled_ms: Option<i64>,
-    /// The sorted offsets of the last update. This is a field only to reuse the allocation.
+    /// The offsets of the clocks from the local monotonic time at the last update, sorted. This is
+    /// a field only to reuse the allocation.
     sorted: Vec<i64>,
 }
 
 /// The clocks from which the agreed time is computed, each as an offset from the local, monotonic time.
 pub(super) struct Clocks<I> {
     pub(super) own_ms: i64,
-    /// The clock offsets of the voters with a recent health report, and of this replica if it is a
-    /// voter.
+    /// The offsets from the local monotonic time of the clocks of the voters with a recent health
+    /// report, and of this replica if it is a voter.
     pub(super) of_voters_ms: I,
     pub(super) voters: usize,
-    /// The offset of an imaginary clock that showed the time of the last log entry when this replica
-    /// started.
+    /// The offset from the local monotonic time of an imaginary clock that showed the time of the
+    /// last log entry when this replica started.
     pub(super) last_entry_ms: i64,
 }
 
@@ -69,7 +71,8 @@ impl AgreedTime {
         self.offset_ms = result.map(|it| if is_near_own(it) { clocks.own_ms } else { it });
     }
 
-    /// Returns the agreed time at the local time `now`, in milliseconds since 1970.
+    /// Returns the time on which the voters' clocks agree at the local time `now`, in milliseconds
+    /// since 1970.
     pub(super) fn at(&self, now: Duration) -> Option<u64> {
         Some((now.as_millis() as u64).saturating_add_signed(self.offset_ms?))
     }

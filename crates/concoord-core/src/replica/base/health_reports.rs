@@ -28,8 +28,9 @@ pub(crate) struct HealthReports {
     /// The health reports that have arrived since the last turn. They get their arrival time in the
     /// next turn, since the last known time is outdated if the process was paused.
     arrived: Vec<(ReplicaId, HealthReport)>,
-    /// For each member, the timestamp of the last tracer that has arrived, in the member's own local
-    /// time.
+    /// For each member, the last *tracer* that has arrived: a timestamp, in the member's own local
+    /// time, that waits in the same queue as ordinary messages. Health reports overtake that queue,
+    /// so comparing the two shows how long ordinary messages wait.
     tracers: BTreeMap<ReplicaId, Duration>,
 }
 
@@ -51,7 +52,8 @@ impl Heard {
     }
 
     /// Returns a lower bound for how many milliseconds the member's agreed time is ahead of
-    /// `agreed_ms`, which is this replica's agreed time at `now`.
+    /// `agreed_ms`, which is this replica's agreed time at `now`. The agreed time is the time by
+    /// the clocks of a majority.
     pub(crate) fn time_ahead_ms(&self, agreed_ms: u64, now: Duration) -> Option<i64> {
         Some(offset_ms(self.report.agreed_ms?, self.at).saturating_sub(offset_ms(agreed_ms, now)))
     }

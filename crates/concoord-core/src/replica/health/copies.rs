@@ -103,7 +103,8 @@ pub(crate) struct Copies {
     follower: Follower,
     handover: Handover,
     differences: Differences,
-    /// Whether the clients were disconnected for the present problem.
+    /// Whether the clients were disconnected for the present reason not to serve them, such as
+    /// diverged objects.
     has_stopped_serving: bool,
 }
 
@@ -117,7 +118,8 @@ pub(crate) enum CopyAction {
     /// Transfer leadership, because another voter's objects are more likely to match the answers that
     /// clients have seen.
     HandOver,
-    /// Carry out the planned stop or change of the leader, which has waited for a last comparison.
+    /// Carry out the planned stop or change of the leader, which has waited for a last comparison
+    /// of the followers' objects with the leader's.
     CarryOut(PlannedChange),
     /// End the worker, and write this repaired checkpoint instead of all checkpoints that wait for the
     /// store.
@@ -172,7 +174,8 @@ impl Copies {
         self.pace() == Pace::Paused
     }
 
-    /// Whether this follower has proposed a comparison that it has not applied yet.
+    /// Whether this follower has proposed a comparison of the replicas' objects that it has not
+    /// applied yet.
     pub(crate) const fn awaits_comparison(&self) -> bool {
         self.follower.awaits_comparison()
     }
@@ -216,8 +219,8 @@ impl Copies {
 
 /// Events.
 impl Copies {
-    /// Begins a comparison, because the [`Command::Compare`] entry with this index and term was
-    /// applied.
+    /// Begins a comparison of the replicas' objects, because the [`Command::Compare`] entry with
+    /// this index and term was applied.
     pub(crate) fn begin(
         &mut self,
         (index, term): (u64, u64),
@@ -231,7 +234,8 @@ impl Copies {
     }
 
     /// Continues a comparison once the checkpoint at `index` is stored, or has ended as a `partial`
-    /// checkpoint. `written` returns the keys that were written since the last comparison.
+    /// checkpoint, which lacks the objects that can't be pickled. `written` returns the keys that
+    /// were written since the last comparison.
     pub(crate) fn handle_checkpoint(
         &mut self,
         index: u64,
@@ -459,9 +463,9 @@ impl Copies {
             matches!(problem, None | Some(HealthProblem::Slow | HealthProblem::FullDisk))
         };
         let sound: Vec<_> = facts.other_voters_with_objects().filter(has_sound_copy).collect();
-        // Without a healthy voter, fall back on a follower that was patched with this leader's objects.
-        // That follower still counts as diverged, but has the objects that this leader had before it
-        // diverged.
+        // Without a healthy voter, fall back on a follower that has loaded this leader's objects
+        // into its running worker (a patch). That follower still counts as diverged, but has the
+        // objects that this leader had before it diverged.
         let mut patched = None;
         if sound.is_empty() && cannot_save {
             let is_able = |id: &ReplicaId| {

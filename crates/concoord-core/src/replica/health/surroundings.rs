@@ -13,8 +13,8 @@ use tracing::Level;
 
 use crate::replica::base::{Actions, Facts};
 
-/// A symptom counts as a fault once it has lasted this long. Shorter symptoms are normal when a member
-/// starts or dies.
+/// A sign of a bad link or a wrong clock (a symptom) counts as a fault once it has lasted this
+/// long. Shorter symptoms are normal when a member starts or dies.
 const CONFIRMATION: Duration = Duration::from_secs(2);
 
 /// A fault of a link is still reported for this long after it was last seen. A link that drops large
@@ -48,8 +48,8 @@ struct Symptom {
 }
 
 impl Surroundings {
-    /// Looks for symptoms, and logs each symptom that has lasted long enough to be a fault. Call this
-    /// at each tick.
+    /// Looks for symptoms of bad links and wrong clocks, and logs each symptom that has lasted long
+    /// enough to be a fault. Call this at each tick.
     pub(super) fn measure(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         let now = facts.now();
         for (subject, fault) in observe(facts) {
@@ -76,7 +76,8 @@ impl Surroundings {
         }
     }
 
-    /// Forgets all symptoms after this process was paused, since the pause may have caused them.
+    /// Forgets all symptoms of bad links and wrong clocks after this process was paused, since the
+    /// pause may have caused them.
     pub(super) fn reset(&mut self) {
         *self = Self::default();
     }

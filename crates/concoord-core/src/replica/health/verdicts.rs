@@ -131,8 +131,9 @@ impl Verdicts {
         self.limits = Limits::default();
     }
 
-    /// Tells the journal if further steps are decided, or if the restrictions of methods (shorter time
-    /// limits and blocks) have changed.
+    /// Tells the journal if the log has decided further steps, which means that no later verdict
+    /// can skip any of their units. Also tells the journal if the restrictions of methods (shorter
+    /// time limits and blocks) have changed.
     pub(crate) fn update_limits(&mut self, facts: Facts<'_>, actions: &mut Actions) {
         let state = &facts.machine.state().containment;
         let decided = state.undecided.step.saturating_sub(1);

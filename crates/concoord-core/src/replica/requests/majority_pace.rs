@@ -21,8 +21,8 @@ use crate::peer::WorkerHealth;
 use crate::replica::base::Facts;
 use crate::replica::worker_lag;
 
-/// The most work by which the majority may be behind, measured as the estimated running time on the
-/// leader's worker.
+/// The most work by which the workers of the majority may be behind the leader's worker, measured
+/// as the estimated running time on the leader's worker.
 const WORK_MAX: Duration = BUDGET.saturating_mul(3);
 
 /// While the majority is behind by more than `WORK_MAX`, the leader admits this many calls for each
@@ -39,7 +39,8 @@ pub(super) struct MajorityPace {
     /// has not.
     lacking: VecDeque<Work>,
     sum: Duration,
-    /// How many calls may be admitted although the majority is too far behind.
+    /// How many calls may be admitted although the workers of the majority are too far behind the
+    /// leader's worker.
     credit: f32,
 }
 
@@ -62,8 +63,8 @@ impl MajorityPace {
         if !self.lacks_too_much() {
             self.credit = 0.0;
         } else if earned > 0.0 {
-            // Limit the credit that is carried over, so that unused credit does not add up to a burst
-            // of calls.
+            // Limit the credit (the number of calls that may be admitted) that is carried over, so
+            // that unused credit does not add up to a burst of calls.
             self.credit = self.credit.min(earned.max(1.0)) + earned;
         }
     }
@@ -84,8 +85,8 @@ impl MajorityPace {
     pub(super) fn add(&mut self, last_index: u64, cost: Cost) {
         self.lacking.push_back(Work { last_index, time: cost.share });
         self.sum += cost.share;
-        // The credit may become negative, because a call and a batch of timers may have been admitted
-        // on the same credit.
+        // The credit (the number of calls that may be admitted) may become negative, because a call
+        // and a batch of timers may have been admitted on the same credit.
         self.credit = (self.credit - cost.calls as f32).max(-1.0);
     }
 
@@ -95,8 +96,9 @@ impl MajorityPace {
         !self.lacks_too_much() || self.credit - unfinished_calls as f32 >= 1.0
     }
 
-    /// Whether the majority is too far behind. The estimated running times may be far too high, so they
-    /// count only while the health reports confirm that the majority lags.
+    /// Whether the workers of the majority are too far behind the leader's worker. The estimated
+    /// running times may be far too high, so they count only while the health reports confirm that
+    /// the majority lags.
     fn lacks_too_much(&self) -> bool {
         self.is_behind && self.sum >= WORK_MAX
     }

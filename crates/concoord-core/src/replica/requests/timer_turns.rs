@@ -29,20 +29,20 @@ const COUNT_MAX: u32 = 500;
 enum OpenTurn {
     #[default]
     None,
-    /// The turn's command waits in the queue of proposals.
+    /// The command that fires the batch of timers waits in the queue of proposals.
     Queued,
-    /// The turn's command is in the log, at or before this index.
+    /// The command that fires the batch of timers is in the log, at or before this index.
     Proposed(u64),
 }
 
 #[derive(Default)]
 pub(super) struct TimerTurns {
     open: OpenTurn,
-    /// The Raft term in which the unfinished turn began. The turn is forgotten in a new term, because
-    /// its entry may never be committed.
+    /// The Raft term in which the unfinished turn (batch of timers) began. The turn is forgotten in
+    /// a new term, because its entry may never be committed.
     term: u64,
-    /// The number of timers in the last turn; `None` if there was a moment without due timers since
-    /// then.
+    /// The number of timers in the last turn (one entry's batch of timers); `None` if there was a
+    /// moment without due timers since then.
     last_count: Option<u32>,
     /// The mean running time of the most recent timers.
     cost: Duration,
@@ -63,7 +63,8 @@ impl TimerTurns {
         let machine = parts.machine;
         let applied_ms = machine.state().clock_ms;
 
-        // The unfinished turn ends when the worker has run it, or when the term changes.
+        // The unfinished turn (batch of timers) ends when the worker has run it, or when the term
+        // changes.
         let finished = machine.steps().finished(parts.consensus.applied_index());
         if self.term != parts.consensus.term() {
             self.open = OpenTurn::None;

@@ -53,8 +53,9 @@ const MARGIN_MAX: u64 = 256 << 20;
 const CHECKPOINT_DIVISOR: u64 = 32;
 const CHECKPOINT_BYTES_MIN: u64 = 4 << 20;
 
-/// An upgrade may always migrate up to this many bytes, since they fit into the reserved margin. The
-/// upgrade may be needed on a full disk, to add a method that deletes data.
+/// An upgrade may always migrate up to this many bytes, since they fit into the disk space that is
+/// reserved for the log and for unfinished writes. The upgrade may be needed on a full disk, to add
+/// a method that deletes data.
 const SMALL_COPY_BYTES: u64 = 4 << 20;
 
 /// The size of a page of the store. Deleting a record rewrites one page, however large the record is.
@@ -70,20 +71,24 @@ const REPORT_LIFETIME: Duration = Duration::from_secs(5);
 pub(crate) struct Disks {
     /// The last measurement of this replica's disk; `None` without a data folder.
     own: Option<DiskSpace>,
-    /// The refusal that each other voter has last reported as necessary for its disk.
+    /// For each other voter, which calls the cluster must refuse so that the voter's disk does not
+    /// fill, as last reported.
     reports: BTreeMap<ReplicaId, Need>,
-    /// The refusal that this replica has last reported to the others.
+    /// Which calls the cluster must refuse for the sake of this replica's disk, as last reported to
+    /// the others.
     reported: Need,
-    /// The refusal that this replica has last proposed as the leader.
+    /// Which calls to refuse for lack of disk space: the choice that this replica has last proposed
+    /// as the leader.
     proposed: Need,
     /// When each other member has last reported that the log waiting for its worker exceeds its limit.
     long_logs: BTreeMap<ReplicaId, Duration>,
     admission: Admission,
     is_own_log_growing: bool,
     own_needs: OwnNeeds,
-    /// Whether the calls that waited for a long log were proposed ahead of a pending refusal. If so,
-    /// the next tick with a short log may propose the refusal, even if the log was too long again in
-    /// between. Otherwise the refusal might be postponed for ever.
+    /// Whether the calls that waited while the log was too long were proposed ahead of a pending
+    /// refusal, the command to refuse calls for lack of disk space. If so, the next tick with a
+    /// short log may propose the refusal, even if the log was too long again in between. Otherwise
+    /// the refusal might be postponed for ever.
     have_calls_gone_first: bool,
 }
 
@@ -91,9 +96,11 @@ pub(crate) struct Disks {
 /// store that waits for space counts as a disk without room for writes.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct OwnNeeds {
-    /// The need, including an estimate of the space for changes that the store has yet to write.
+    /// The calls that the disk has no space for, counting an estimate of the space for changes that
+    /// the store has yet to write.
     pub(crate) expected: Refusing,
-    /// The need according to the measured space alone, without changes that the store has yet to write.
+    /// The calls that the disk has no space for, according to the measured space alone, without
+    /// changes that the store has yet to write.
     pub(crate) measured: Refusing,
 }
 
@@ -106,11 +113,12 @@ enum Admission {
     Closed,
     /// The log is short enough again, and the calls that have waited are proposed next.
     Reopening,
-    /// As `Reopening`, and a new refusal is held back until the waiting calls are proposed.
+    /// As `Reopening`, and a new command to refuse calls for lack of disk space is held back until
+    /// the waiting calls are proposed.
     DelayingRefusal,
 }
 
-/// The refusal that a replica has asked for, and when.
+/// Which calls a replica has asked the cluster to refuse for lack of disk space, and when it asked.
 #[derive(Default)]
 struct Need {
     refusing: Refusing,
@@ -235,17 +243,17 @@ impl Disks {
         }
         let others = facts.view().voters().filter(|it| it.id != facts.id());
         let others = others.filter(|it| facts.is_reachable(it.id)).map(|voter| {
-            // A voter without a report is assumed to need the present refusal. A witness is assumed to
-            // have space: it does not know what the cluster refuses, and so reports only a lack of
-            // space.
+            // A voter without a report is assumed to lack space for the calls that the cluster
+            // refuses now. A witness is assumed to have space: it does not know what the cluster
+            // refuses, and so reports only a lack of space.
             let unknown = if voter.witness { Refusing::Nothing } else { present };
             self.reports.get(&voter.id).map_or(unknown, |report| report.refusing)
         });
         let mut needs = Vec::from_iter(others.chain([own]));
         needs.sort_unstable();
         let needed = *needs.get(facts.view().voters().count() / 2)?;
-        // Propose no refusal while the log is too long. The command would wait together with the calls,
-        // and later refuse them for a lack of space that has passed.
+        // Don't propose to refuse calls while the log is too long. The command would wait together
+        // with the calls, and later refuse them for a lack of space that has passed.
         if self.is_log_too_long() {
             return None;
         }
@@ -281,8 +289,8 @@ fn status(space: DiskSpace, store: StoreState<'_>) -> DiskStatus {
         // Lower only the reported `room`, as a warning, and refuse nothing. The log may be far larger
         // than the changes that it causes, so the changes may still fit.
         let for_changes = SPACE_PER_CHANGED_BYTE * store.unsaved_log_bytes as u64;
-        // Also reserve a third of the margin, because the log, the history and backups need space while
-        // the store writes these changes.
+        // Also reserve a third of the margin (the space for the log and for unfinished writes),
+        // because the log, the history and backups need space while the store writes these changes.
         room = room.min(space.free.saturating_sub(for_changes + third));
     }
     DiskStatus {

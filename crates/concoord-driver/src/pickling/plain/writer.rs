@@ -31,7 +31,8 @@ pub(super) struct Writer<'a, 'py> {
     plain: Plain<'a>,
     bytes: Vec<u8>,
     depth: usize,
-    /// The position of each written value in the pickle's memo, by the value's address.
+    /// The position of each written value in the pickle's memo (its table of values that can be
+    /// referred to again), by the value's address.
     memo: HashMap<usize, u32>,
     memo_length: u32,
     /// Keeps the results of `__reduce_ex__` alive. If they were freed, other values could get their

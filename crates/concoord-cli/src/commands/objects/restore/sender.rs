@@ -47,7 +47,8 @@ pub(super) struct Sender<'a> {
     client: &'a Client,
     timeout: Duration,
     selected: &'a Selected,
-    /// Whether the cluster knows the phases of a restore.
+    /// Whether the cluster can restore an object in several calls (see [`Phase`]), and not only in
+    /// a single call.
     has_phases: bool,
     /// The id of this restore, which is its start time. The cluster uses the id to keep the
     /// uploaded parts apart from parts that another restore has sent for the same object.

@@ -14,7 +14,8 @@ use super::shared_checkpoints::SharedCheckpoints;
 use super::{LocalStatus, has_no_usable_copy};
 use crate::replica::base::{Facts, Phase};
 
-/// How long a planned stop or change of the leader waits for the last comparison.
+/// How long a planned stop or change of the leader waits for a last comparison of the followers'
+/// objects with the leader's.
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often a diverged leader tries to transfer leadership, and after what time it stops trying.
@@ -42,8 +43,9 @@ pub(super) enum DivergedLeaderAction {
 #[derive(Default)]
 pub(super) struct Handover {
     waiting: Option<WaitingPlan>,
-    /// When a planned change last finished waiting. An operator's command repeats its request, and the
-    /// repetition must not wait for another comparison.
+    /// When a planned stop or change of the leader last finished waiting for a comparison of the
+    /// objects. An operator's command repeats its request, and the repetition must not wait for
+    /// another comparison.
     last_end: Option<Duration>,
     /// The last step that was passed to the worker before the last comparison.
     compared_step: u64,
@@ -54,7 +56,8 @@ struct WaitingPlan {
     plan: PlannedChange,
     since: Duration,
     is_proposed: bool,
-    /// The index of the comparison for which the change waits; `None` until that entry is applied.
+    /// The index of the comparison of the objects for which the planned stop or change of the
+    /// leader waits; `None` until that entry is applied.
     index: Option<u64>,
     /// The voters whose result of the comparison is awaited. A voter is removed if its connection
     /// breaks.
@@ -67,8 +70,8 @@ struct DivergedLeadership {
 }
 
 impl Handover {
-    /// Makes a planned change wait for a comparison, if a comparison is possible and useful. Returns
-    /// whether the change waits.
+    /// Makes a planned stop or change of the leader wait for a comparison of the replicas' objects,
+    /// if a comparison is possible and useful. Returns whether the change waits.
     pub(super) fn plan(&mut self, plan: PlannedChange, facts: Facts<'_>) -> bool {
         if let Some(waiting) = &mut self.waiting {
             if plan == PlannedChange::Stop {
@@ -96,8 +99,8 @@ impl Handover {
         true
     }
 
-    /// Returns whether a comparison must be proposed for the waiting change. Returns true only once per
-    /// change.
+    /// Returns whether a comparison of the objects must be proposed for the waiting stop or change
+    /// of the leader. Returns true only once per change.
     pub(super) fn take_proposal_due(&mut self) -> bool {
         self.waiting.as_mut().is_some_and(|it| !std::mem::replace(&mut it.is_proposed, true))
     }
@@ -115,8 +118,8 @@ impl Handover {
         }
     }
 
-    /// Returns the planned change once its comparison has ended, has become impossible, or has timed
-    /// out.
+    /// Returns the planned stop or change of the leader once its comparison of the objects has
+    /// ended, has become impossible, or has timed out.
     pub(super) fn take_due(
         &mut self,
         shared: &SharedCheckpoints,

@@ -28,17 +28,19 @@ pub(super) struct Reconciliation {
     pub(super) index: u64,
     term: u64,
     stage: ReconciliationStage,
-    /// The summaries of the leader's tables, and the time of their arrival.
+    /// The summaries of the leader's tables (sums over their records), and the time of their
+    /// arrival.
     summaries: Option<(Summaries, Duration)>,
     own: OwnCheckpoint,
-    /// The number of the last question.
+    /// The number of the last question that this follower has asked the leader about its records.
     questions: u64,
     /// When the last request or question was sent.
     sent_at: Duration,
 }
 
 enum ReconciliationStage {
-    /// The follower waits for the leader's summaries, and for its own checkpoint.
+    /// The follower waits for the summaries of the leader's tables (sums over their records), and
+    /// for its own checkpoint.
     Waiting,
     Comparing(Walking),
     /// The repair waits until the store has finished its current write. No new checkpoint is written
@@ -58,7 +60,8 @@ enum Walking {
     Asking(Walk, CopyQuestion),
 }
 
-/// How far this follower has got with its own checkpoint at the index of the reconciliation.
+/// How far this follower has got with its own checkpoint at the log index at which it is compared
+/// with the leader, or repaired.
 enum OwnCheckpoint {
     Unstored,
     Opening(WrittenKeys),
@@ -67,7 +70,8 @@ enum OwnCheckpoint {
     Used,
 }
 
-/// The result of a finished stage of a reconciliation, on which the replica must act.
+/// The result of a finished stage of a comparison with the leader or of a repair, on which the
+/// replica must act.
 pub(super) enum StageEnd {
     Compared(Vec<DifferentRecord>),
     Patched(Checkpoint),
@@ -106,7 +110,8 @@ impl Reconciliation {
         matches!(self.stage, ReconciliationStage::Writing(_))
     }
 
-    /// Returns the time at which the leader's summaries arrived; `None` if they have not arrived.
+    /// Returns the time at which the summaries of the leader's tables (sums over their records)
+    /// arrived; `None` if they have not arrived.
     pub(super) fn shared_at(&self) -> Option<Duration> {
         self.summaries.as_ref().map(|(_, at)| *at)
     }
@@ -115,8 +120,9 @@ impl Reconciliation {
         self.summaries.get_or_insert((summaries, now));
     }
 
-    /// Opens a view of this follower's checkpoint at the index of the reconciliation, once the
-    /// checkpoint is stored or has ended as a `partial` checkpoint.
+    /// Opens a view of this follower's checkpoint at the compared index, once the checkpoint is
+    /// stored or has ended as a `partial` checkpoint, which lacks the objects that can't be
+    /// pickled.
     pub(super) fn handle_checkpoint(
         &mut self,
         partial: Option<PartialCheckpoint>,
@@ -131,8 +137,8 @@ impl Reconciliation {
         }
     }
 
-    /// Begins the comparison if the leader's summaries and this follower's checkpoint are both
-    /// available. Returns whether the comparison has begun.
+    /// Begins the comparison if the summaries of the leader's tables and this follower's checkpoint
+    /// are both available. Returns whether the comparison has begun.
     pub(super) fn try_to_compare(
         &mut self,
         tolerated: &mut Tolerated,
@@ -152,8 +158,9 @@ impl Reconciliation {
         true
     }
 
-    /// Whether a repair can begin. The leader's summaries must have arrived. If the leader's checkpoint
-    /// is partial, the follower must also have compared its own checkpoint with it.
+    /// Whether a repair can begin. The summaries of the leader's tables must have arrived. If the
+    /// leader's checkpoint is partial (lacks objects that can't be pickled), the follower must also
+    /// have compared its own checkpoint with it.
     pub(super) fn can_repair(&self) -> bool {
         let Some((leader, _)) = &self.summaries else { return false };
         !is_partial(leader) || matches!(self.own, OwnCheckpoint::Compared(_))
@@ -169,8 +176,9 @@ impl Reconciliation {
         let is_source_partial =
             self.summaries.as_ref().is_some_and(|(leader, _)| is_partial(leader));
         match own {
-            // A partial repair patches the running worker, not the store. So it starts from the
-            // compared view, which has the worker's objects.
+            // If the leader's checkpoint lacks objects that can't be pickled, the repair replaces
+            // records in the running worker, not in the store. So it starts from the compared view,
+            // which has the worker's objects.
             OwnCheckpoint::Compared(view) if is_source_partial => self.repair(view, actions),
             OwnCheckpoint::Unstored
             | OwnCheckpoint::Opening(_)

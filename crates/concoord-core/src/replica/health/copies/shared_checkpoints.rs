@@ -25,7 +25,8 @@ const CHECKPOINTS_MAX: usize = 8;
 
 #[derive(Default)]
 pub(super) struct SharedCheckpoints {
-    /// The checkpoints that are shared with followers, by their log index.
+    /// The checkpoints that followers may read to compare or repair their objects, by their log
+    /// index.
     open: BTreeMap<u64, SharedCheckpoint>,
     participants: BTreeMap<ReplicaId, Participant>,
     /// For each follower, the last comparison after which its objects were equal to this replica's.
@@ -56,7 +57,7 @@ enum SharingStage {
     Open { state: Bytes, view: concoord_store::View, since: Duration },
 }
 
-/// A follower that reads a shared checkpoint.
+/// A follower that reads a checkpoint of this replica, to compare or repair its own objects.
 struct Participant {
     compared: Compared,
     /// Answers the follower's questions; `None` while the store's thread is using it for an answer.
@@ -95,7 +96,8 @@ impl SharedCheckpoints {
         self.open.is_empty() && self.participants.is_empty()
     }
 
-    /// Whether the checkpoint at that index must be shared once the store has it.
+    /// Whether the checkpoint at that index must be opened for followers to read once the store has
+    /// it.
     pub(super) fn awaits(&self, index: u64) -> bool {
         self.open.get(&index).is_some_and(|shared| matches!(shared.stage, SharingStage::Saving))
     }
@@ -323,8 +325,8 @@ impl SharedCheckpoints {
         is_due
     }
 
-    /// Whether a new comparison is useful: a reachable follower has not been found equal since the last
-    /// step, or a partial checkpoint is due.
+    /// Whether a new comparison is useful: a reachable follower has not been found equal since the
+    /// last step, or a partial checkpoint (without the objects that can't be pickled) is due.
     fn has_news(&self, status: LocalStatus<'_>, facts: Facts<'_>) -> bool {
         // Don't compare without a worker, or while an upgrade pauses calls: the checkpoint would
         // prolong the pause.
@@ -335,8 +337,8 @@ impl SharedCheckpoints {
             return false;
         }
         let step = facts.machine.steps().last_step();
-        // While an object can't be saved, only a comparison creates a partial checkpoint. A replica
-        // needs partial checkpoints even if it has no followers.
+        // While an object can't be saved, only a comparison creates a partial checkpoint, which has
+        // the other objects. A replica needs partial checkpoints even if it has no followers.
         if status.cannot_save && step > self.last_step {
             return true;
         }
