@@ -38,7 +38,7 @@ OPERATORS: frozenset[str] = IN_PLACE | BINARY | {
     "__neg__", "__pos__", "__abs__", "__invert__", "__round__", "__int__", "__float__",
     "__complex__", "__index__",
 }  # fmt: skip
-"""The special methods that a proxy forwards. No other facet may begin with an underscore."""
+"""The special methods that a proxy forwards. It forwards no other name with a leading `_`."""
 
 CONTAINERS = frozenset({
     list, dict, set, collections.deque, collections.OrderedDict, collections.Counter,
@@ -82,7 +82,7 @@ class Kind(enum.Enum):
     """The kind of member that a class defines under some name."""
 
     ORDINARY = enum.auto()
-    """A method of the interface. Calls use its plain name, so it is not a facet."""
+    """A method of the interface. Calls use its plain name, without a prefix such as `_read:`."""
     METHOD = enum.auto()
     PROPERTY = enum.auto()
     """A property, or any other descriptor that runs code when it is read."""
@@ -92,7 +92,10 @@ class Kind(enum.Enum):
 
 
 class Facet(NamedTuple):
-    """A request to read or call one member of an object, with the reach that the call may have."""
+    """A request to read or call one member of an object, with the reach that the call may have.
+
+    The reach says whether the call may read a stored attribute, run read-only code, or also write.
+    """
 
     reach: Reach
     name: str
@@ -106,12 +109,14 @@ class Facet(NamedTuple):
 
     @property
     def method(self) -> str:
-        """The method name to send for this facet, such as `_stored:total`."""
+        """The method name to send for this access to a member, such as `_stored:total`."""
         return f"_{self.reach.name.lower()}:{self.name}{'()' if self.is_called else ''}"
 
 
 class BeyondReachError(AttributeError):
     """The reach of the call is too low to read this attribute.
+
+    The reach says how much a call may do: read a stored attribute, run read-only code, or write.
 
     No code has run, so the client may repeat the call with a higher reach.
     """

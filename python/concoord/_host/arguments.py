@@ -47,6 +47,7 @@ def fit(hosted: HostedClass, method: str, given: Arguments) -> Arguments:
     """Replace each stand-in in the arguments by an instance of its parameter's annotated class.
 
     Warn the caller of each stand-in that can't be converted.
+    A stand-in has the fields of a value whose class the worker has not imported.
     """
     return _map(hosted, method, given, _fitted)
 

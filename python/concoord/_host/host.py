@@ -208,6 +208,7 @@ class Host:
     ) -> None:
         """Prepare for a step: seed its random numbers, and reset its budget and its warnings.
 
+        The budget counts the work of validating a call's arguments, and the size of their ranges.
         `class_name` and `name` are `None` unless the step is a call of an object.
         """
         # This is `_forget_last_call`, inlined because a function call would slow every step.
@@ -297,6 +298,8 @@ class Host:
     def warn_of_late_erasure(self, class_names: list[str]) -> None:
         """Warn the caller of an erasure that it may have missed descendants of these classes.
 
+        The descendants are the objects that `on_remove="cascade"` removes with the erased object.
+
         Objects of these classes were removed earlier without an erasure, so their events and
         history remain, and nothing links them to the erased object any more.
         """
@@ -308,6 +311,8 @@ class Host:
 
     def warn_of_distant_erasure(self, class_name: str) -> None:
         """Warn the caller that a removed object may not have been erased with its ancestor.
+
+        An ancestor is an object whose removal reaches this object through `on_remove="cascade"`.
 
         The worker stops searching for an erased ancestor after 100 ancestors.
         """

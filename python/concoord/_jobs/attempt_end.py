@@ -63,13 +63,19 @@ class Question(NamedTuple):
     """What a trial replay must find out: whether certain steps begin without the failures."""
 
     held: set[StepKey]
-    """The keys of the failures that the trial replay holds back."""
+    """The keys of the failures that the trial replay holds back.
+
+    A step that is held back neither returns nor raises.
+    """
     wanted: set[Ask]
-    """The steps that may be reactions. The trial replay ends once the task has reached them all."""
+    """The steps that may have begun only because of a failure.
+
+    The trial replay ends once the task has reached them all.
+    """
     races: set[str]
-    """The names of the races that contain wanted steps. The trial replay enters these races."""
+    """The names of the races that contain steps in `wanted`. The trial replay enters them."""
     concerns_earlier_run: bool
-    """Whether a wanted step is stored from an earlier run, and the failed run did not reach it."""
+    """Whether an earlier run stored a step in `wanted` that the failed run did not reach."""
 
 
 class Answer(NamedTuple):
@@ -78,7 +84,10 @@ class Answer(NamedTuple):
     reached: set[Ask]
     """The steps that the task asked for while the failures were still held back."""
     delayed: set[Ask]
-    """The reached steps that followed a pause. The pause may be a time-out on a held step."""
+    """The reached steps that followed a pause. The pause may be a time-out on a held step.
+
+    A held step is a failed step that neither returns nor raises during the trial replay.
+    """
 
 
 class TryEnd(NamedTuple):
@@ -140,6 +149,8 @@ class _LaterStep(NamedTuple):
     def is_in_batch(self, reached: set[Ask] | None) -> bool:
         """Return whether the step came after the failure only because its batch item had to wait.
 
+        A batch runs the same code for several items, in a loop or under one lock.
+
         If the trial replay has reached the item's first step, the item did not wait for the failed
         step. Then the batch does not explain why this step came later.
         """
@@ -183,8 +194,9 @@ def judge(ledger: Ledger, error: BaseException, answer: Answer) -> AttemptEnd:
     culprits = [it for it in failed if id(it.error) in causes]
     final = [it for it in culprits if it in reactions] if is_strict else []
     if final:
-        # The task has raised a final failure. Each further attempt would replay that failure and
-        # raise it again, so the job is dead at once.
+        # The task has raised a final failure: it stays stored, because a later step may depend on
+        # it. Each further attempt would replay that failure and raise it again, so the job is dead
+        # at once.
         reason = (
             f"the failure of {final[0].name!r} is final, since {reactions[final[0]]!r} has begun "
             "after it. "
@@ -276,7 +288,7 @@ def _candidates(ledger: Ledger, causes: set[int]) -> set[Try]:
 
 
 def _later_steps(ledger: Ledger, candidates: set[Try]) -> Iterator[_LaterStep]:
-    """Yield each step that may be a reaction to one of the candidate failures."""
+    """Yield each step that may have begun because of a failure in `candidates`."""
 
     def ask_of(step: Try) -> Ask:
         return Ask(step.name, first[step.name] if step in candidates else step.nth)
@@ -285,8 +297,8 @@ def _later_steps(ledger: Ledger, candidates: set[Try]) -> Iterator[_LaterStep]:
     skipped = ledger.skipped()
     has_batches = ledger.strictness is Strictness.STRICT_TASK
     batches = Batches(ledger)
-    # If a step failed several times, a trial replay holds its first candidate try, and never
-    # reaches the later tries. So the first try stands for all tries of that name.
+    # If a step failed several times, a trial replay blocks at its first try in `candidates`, and
+    # never reaches the later tries. So the first try stands for all tries of that name.
     first = {it.name: it.nth for it in sorted(candidates, key=lambda it: -it.nth)}
     for failure in ledger.failed[:]:
         outcome = failure.outcome
@@ -326,7 +338,10 @@ def _later_steps(ledger: Ledger, candidates: set[Try]) -> Iterator[_LaterStep]:
 
 
 def _evidence(step: Try, failure: Try) -> _Evidence | None:
-    """Return how strongly `step` seems to react to `failure`, or None if it can't be a reaction."""
+    """Return how strongly `step` seems to react to `failure`, or None if it can't be a reaction.
+
+    A step reacts to a failure if the task has asked for the step because of that failure.
+    """
     # After `cancel()`, the task may ask for its next step before the cancellation has reached the
     # cancelled step. That next step still reacts to the cancellation.
     is_cancelled = failure.outcome is not None and failure.outcome.kind == CANCELLATION
@@ -355,9 +370,9 @@ def _around(step: Try, failure: Try) -> Try | None:
     outer = step.within
     if not outer or not failure.is_inside(outer):
         return None
-    # A plain thread is only guessed to belong to the outer step. If the outer step has succeeded,
-    # its real inner steps never run again. So the failure matters only if the guess was wrong, and
-    # both steps are treated as being outside.
+    # A thread that the task has started with `threading.Thread` is only guessed to belong to the
+    # outer step. If the outer step has succeeded, its real inner steps never run again. So the
+    # failure matters only if the guess was wrong, and both steps are treated as being outside.
     is_beside = outer.error is None and step.may_be_outside and failure.may_be_outside
     return None if is_beside else outer
 
@@ -365,7 +380,7 @@ def _around(step: Try, failure: Try) -> Try | None:
 def _reactions(
     later_steps: list[_LaterStep], strictness: Strictness, answer: Answer | None
 ) -> dict[Try, str]:
-    """Map each failure that has a reaction to the name of the reacting step."""
+    """Map each failure that has caused a later step to the name of that step."""
     found: dict[Try, str] = {}
     reached = answer.reached if answer else None
     proven = answer.reached - answer.delayed if answer else set()
@@ -425,7 +440,10 @@ def _unproven(later_steps: Iterable[_LaterStep]) -> str | None:
 
 
 def _batched(later_steps: list[_LaterStep], reached: set[Ask] | None) -> str | None:
-    """Return a warning if a retried failure is followed by a step that looks like a batch item."""
+    """Return a warning if a retried failure is followed by a step that looks like a batch item.
+
+    A batch runs the same code for several items, in a loop or under one lock.
+    """
     for each in later_steps:
         if each.is_in_batch(reached) and each.kind != SLEEP:
             return (
@@ -438,7 +456,10 @@ def _batched(later_steps: list[_LaterStep], reached: set[Ask] | None) -> str | N
 
 
 def _without(candidates: set[Try], final: set[Try]) -> set[Try]:
-    """Return the candidates without the final failures and their earlier `job.step_with` tries."""
+    """Return the candidates without the final failures and their earlier `job.step_with` tries.
+
+    A failure is final if it stays stored, so that its step does not run again.
+    """
     left = set(candidates)
     for each in final:
         left.discard(each)

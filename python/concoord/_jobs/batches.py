@@ -57,7 +57,10 @@ class Batches:
 
 
 class Batch:
-    """Finds the later items of the batch to which one failed step may belong."""
+    """Finds the later items of the batch to which one failed step may belong.
+
+    A batch runs the same code for several items, in a loop or under one lock.
+    """
 
     def __init__(self, failure: Try, batches: Batches) -> None:
         """Find the innermost loop around the failed step."""

@@ -173,8 +173,9 @@ async def _execute(run: Run, call_task: CallTask) -> None:
     await run.let_losers_end()
     run.warn_of_cancelled()
     unsent = run.ledger.unsent
-    # No step began after the unsent failures, so drop them: their steps will run again. Keep only
-    # the records of given-up tries. With these, the next attempt starts its races afresh.
+    # No step began after the failures that are not stored yet, so drop them: their steps will run
+    # again. Keep only the records of the tries that later runs must ignore, such as the steps of a
+    # race's losers. With these, the next attempt starts its races afresh.
     unsent[:] = [it for it in unsent if it.is_given_up and is_complete and not run.objection]
     with contextlib.suppress(JobInterrupted):
         if isinstance(outcome, MisfitError) or run.objection:

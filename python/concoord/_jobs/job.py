@@ -209,7 +209,7 @@ class Job(BaseJob):
     def sleep(
         self, name: str, /, seconds: Duration = 0, *, former_name: str | None = None, **units: float
     ) -> None:
-        """Continue after this time, on any worker. `units` are those of `timedelta`."""
+        """Continue after this time, on any worker. `units` are the keywords of `timedelta`."""
         _unpack(finish(self._sleep(name, _seconds("seconds", seconds, units), former_name)))
 
     def wait_for(self, name: str, /, timeout: Duration | None = None, **units: float) -> Any:
@@ -255,7 +255,7 @@ class Job(BaseJob):
 
 
 class AsyncJob(BaseJob):
-    """The job of an `async def` task. `await` its methods, which are those of `Job`."""
+    """The job of an `async def` task. It has the same methods as `Job`, but `await` them."""
 
     @overload
     async def step(
@@ -325,7 +325,7 @@ class AsyncJob(BaseJob):
     async def sleep(
         self, name: str, /, seconds: Duration = 0, *, former_name: str | None = None, **units: float
     ) -> None:
-        """Continue after this time, on any worker. `units` are those of `timedelta`."""
+        """Continue after this time, on any worker. `units` are the keywords of `timedelta`."""
         _unpack(await self._sleep(name, _seconds("seconds", seconds, units), former_name))
 
     async def wait_for(self, name: str, /, timeout: Duration | None = None, **units: float) -> Any:

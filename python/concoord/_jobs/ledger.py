@@ -63,6 +63,7 @@ BESIDE = "beside"
 """The mark of an outermost result whose step ran at the same time as others of its group.
 
 A later run may skip this step, provided that the run asks for another step of the same group.
+An outermost step is inside no other step or race. A group is the steps of one `gather` or the like.
 """
 
 INNER = "inner"
@@ -79,14 +80,17 @@ class Strictness(enum.Enum):
     """How a job treats changed code, and failures to which a later step may have reacted."""
 
     STRICT_QUEUE = enum.auto()
-    """The task and its queue both have `strict_steps`. In doubt, a failure is final."""
+    """The task and its queue both have `strict_steps`. In doubt, a failure is final.
+
+    A final failure stays stored, so its step does not run again.
+    """
     STRICT_TASK = enum.auto()
     """Only the task has `strict_steps`, as in release 2.2.
 
     In doubt, a step runs again, and the job gets a warning.
     """
     WARNING = enum.auto()
-    """The task is not strict. Failures are never final, and a skipped step only gives a warning."""
+    """The task is not strict. Failed steps may always run again, and a skipped step only warns."""
     V2_1 = enum.auto()
     """As in release 2.1, plain failures are not stored or replayed, and no job is declined."""
 
@@ -105,6 +109,7 @@ class Role(enum.Enum):
     """The task, through `job.race`, `job.timeout` or `job.step_with`.
 
     These methods need their failures stored, even in jobs that don't store plain failures.
+    Plain failures are the failures of `job.step`, of sleeps and of waits.
     """
     IMPLIED = enum.auto()
     """One of those three methods itself, for a retry, a pause or a deadline.
@@ -120,9 +125,16 @@ class Scope:
     within: Try | None
     """The step whose function contains this scope, if any."""
     owner: object = None
-    """The thread or asyncio task that makes the call. None for pool work and for plain threads."""
+    """The thread or asyncio task that makes the call.
+
+    It is None for work in a thread pool, and for threads that the task starts with
+    `threading.Thread`.
+    """
     is_guessed: bool = False
-    """Whether this scope stands for all plain threads that started while the step `within` ran."""
+    """Whether this scope stands for all plain threads that started while the step `within` ran.
+
+    A plain thread is a thread that the task starts with `threading.Thread`.
+    """
     is_pooled: bool = False
     stack: CallStack = ()
     """For work in a thread pool: the call stack of the code that submitted the work."""
@@ -136,7 +148,7 @@ class Asker(NamedTuple):
 
     @property
     def is_owner(self) -> bool:
-        """Whether the asker runs the scope's function itself, and is not a child of it."""
+        """Whether this thread or asyncio task runs the scope's function itself, and is no child."""
         return self.thread_or_task is self.scope.owner
 
 
@@ -231,7 +243,7 @@ class Ledger:
         self._last_asked = -1
         self._failure_bytes = 0
         self._skippable: dict[str, list[str]] = {}
-        """For each group, the names of the stored steps that have the mark `BESIDE`."""
+        """For each group of steps asked for together: the stored names marked `BESIDE`."""
         self.last_beginning = self.last_end = self.last_stored = -1
         self.tries: list[Try] = []
         self.failed: list[Try] = []
@@ -242,7 +254,7 @@ class Ledger:
         self.stored: list[Step] = []
         """The outcomes of earlier runs."""
         self.given_up: set[str] = set()
-        """The names of the tries that earlier runs gave up, such as those of a race's losers."""
+        """The names of the tries that earlier runs gave up, such as steps in a losing branch."""
         for step in stored:
             self._load(step)
         self.unused = {it.name: None for it in self.stored if not it.is_optional}
@@ -300,7 +312,8 @@ class Ledger:
         """
         now = time.monotonic()
         # Steps that overlap in time, including an inner step and its outer step, may come in
-        # another order in a later run. So they are stored as optional, unless they have a group.
+        # another order in a later run. So they are stored as optional, unless they belong to a
+        # group of steps that were asked for together.
         overlaps = len(self.open) > 1 or any(it.ended > of.began for it in self.failed[-1:])
         facts = number, now - of.started, overlaps and of.group is None, of.former_name
         if isinstance(ending, bytes):
@@ -334,6 +347,8 @@ class Ledger:
 
     def group_of(self, new: Try) -> str | None:
         """Return the group for a new try: the group of the other open tries, or a new group.
+
+        A group is the tries that a strict asyncio task asks for together, as in one `gather`.
 
         Return None if another open try has already begun, because the two were not asked for
         together.

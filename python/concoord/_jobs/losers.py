@@ -78,6 +78,6 @@ class Losers:
 
     @property
     def are_working(self) -> bool:
-        """Whether a step of a loser is still running, or has work running in a pool."""
+        """Whether a branch that has lost its race still has a running step, or work in a pool."""
         cancelled = [it for it in self._futures.copy().values() if it.outcome is None]
         return any(it.branch.has_lost for it in (*self.steps.copy(), *cancelled) if it.branch)

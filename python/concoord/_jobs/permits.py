@@ -61,7 +61,10 @@ class _Permit:
         A reference to the holder or the frame could keep a generator alive.
         """
         self.is_held = False
-        """Whether the holder waits for a held step, and so can't release the permit."""
+        """Whether the holder waits for a held step, and so can't release the permit.
+
+        A held step is a step that the trial replay keeps from returning or raising.
+        """
         self._release = release
         self._claims = [None]
         """Has one element until the permit is released.
@@ -71,7 +74,10 @@ class _Permit:
 
     @property
     def is_taken(self) -> bool:
-        """Whether the permit has been neither lent nor released."""
+        """Whether the permit has been neither lent nor released.
+
+        To lend a permit is to release it early, while a trial replay blocks its holder.
+        """
         return bool(self._claims)
 
     def claim(self) -> bool:
@@ -101,10 +107,17 @@ _watching: set[Lender] = set()
 
 
 class Lender:
-    """Tracks the permits that the task takes in one trial replay, and lends those of held steps."""
+    """Tracks the permits of semaphores and thread pools that the task takes in one trial replay.
+
+    If the trial replay holds (blocks) a step, the lender *lends* the step's permits: it lets other
+    steps use them.
+    """
 
     def __init__(self, *, is_strict_queue: bool) -> None:
-        """Start with no permits. A strict queue lends nothing of a semaphore in exclusive use."""
+        """Start with no permits.
+
+        For a strict queue, no permit is lent of a semaphore of which one user may want all permits.
+        """
         self._is_strict_queue = is_strict_queue
         self.queued: set[_Permit] = set()
         """The semaphore permits for which a `with` statement is still waiting."""
@@ -118,7 +131,7 @@ class Lender:
         self.holds_steps = False
         self.has_broken_pool = False
         self._lent: dict[int, object] = {}
-        """The semaphores of which a permit was lent, by id."""
+        """The semaphores of which a permit was lent (released early for a blocked step), by id."""
         self._exclusive: dict[int, object] = {}
         """The semaphores of which one user may want all permits, by id.
 
@@ -172,6 +185,7 @@ class Lender:
         """Note that the calling step is held, and lend its permits where that is allowed.
 
         These include the permits of the code that started the step's asyncio task or pool work.
+        A held step is blocked until the trial replay ends. Other steps may use its lent permits.
         """
         self.holds_steps = True
         for each in _taken.get():
@@ -181,14 +195,20 @@ class Lender:
         self._lend_semaphores()
 
     def unblock(self) -> None:
-        """Lend what can be lent by now, and start a spare thread for each pool that is stuck."""
+        """Lend what can be lent by now, and start a spare thread for each pool that is stuck.
+
+        To lend is to let other steps use the permit of a step that the trial replay blocks.
+        """
         self._lend_semaphores()
         for each in list(self._backlogs.values()):
             each.unblock()
 
     @property
     def waits_for_others(self) -> bool:
-        """Whether work waits for a pool or a semaphore in which no held step has a permit."""
+        """Whether work waits for a pool or a semaphore in which no held step has a permit.
+
+        A held step is a step that the trial replay keeps from returning or raising.
+        """
         own = {id(it.of) for it in self.entered.copy() if it.is_held and it.is_taken}
         is_queued = any(id(it.of) not in own for it in self.queued.copy())
         return is_queued or any(it.waits_for_others for it in list(self._backlogs.values()))
@@ -231,8 +251,9 @@ class _PatientFuture(Future[Any]):
         if timeout is None:
             return None
         started = time.monotonic()
-        # Only a held step can end a trial replay that makes no progress. So while no step is held,
-        # this wait needs its own limit. The limit leaves time for a step that is about to be held.
+        # Only a held step (which the trial replay keeps from returning or raising) can end a trial
+        # replay that makes no progress. So while no step is held, this wait needs its own limit.
+        # The limit leaves time for a step that is about to be held.
         until = started + max(run.REPLAY_LAG_SECONDS, timeout)
         while not self.done() and self._lender in _watching:
             if not self._lender.holds_steps and time.monotonic() > until:
@@ -244,8 +265,8 @@ class _PatientFuture(Future[Any]):
 class _Backlog:
     """The work that a trial replay has submitted to one pool.
 
-    If all of its running functions are held, a spare thread runs the functions that are still
-    queued.
+    If all of its running functions wait for steps that the trial replay blocks, a spare thread runs
+    the functions that are still queued.
     """
 
     def __init__(self, pool: Any, lender: Lender) -> None:
@@ -253,9 +274,12 @@ class _Backlog:
         self._lender = lender
         self._waiting: dict[Future[Any], Work] = {}
         self._busy: set[object] = set()
-        """The futures of running functions that are not held, and any starting spare thread."""
+        """The futures of running functions that are not held, and any starting spare thread.
+
+        A function is held if it waits for a step that the trial replay blocks.
+        """
         self._running: set[Future[Any]] = set()
-        """The futures of all running functions, whether they are held or not."""
+        """The futures of all running functions, even if the trial replay blocks them."""
 
     @property
     def waits_for_others(self) -> bool:

@@ -134,7 +134,7 @@ class Run:
         self.blocked_by: list[str] = []
         """The ids of the jobs for which the task is blocking in `handle.result()`."""
         self._working: set[Try] = set()
-        """The steps that were admitted and have not ended."""
+        """The steps that `admit` has allowed to begin, and that have not ended."""
         self._waiting: dict[Try, Wait] = {}
         self._warnings: list[str] = []
         self._warnings_sent = 0
@@ -249,6 +249,7 @@ class Run:
         """Wait until the losers of races have no running step, or the job has left this worker.
 
         The job leaves the worker at its time limit, so that limit also ends this wait.
+        The losers are the branches that had not ended when another branch won.
         """
         while self.losers.are_working and self.lease.phase is not Phase.LEFT:
             self._leave_lost_race()
@@ -300,8 +301,8 @@ class Run:
         """Note that the task asks for a step. The caller must call `perform` next."""
         await self.check()
         step = self.ledger.begin(name, kind, former_name, role, self.scopes.asker())
-        # Only asyncio has groups: each run asks for all steps of one `gather` before any of these
-        # steps begins. Threads give no such guarantee.
+        # Only asyncio has groups of steps that are asked for together: each run asks for all steps
+        # of one `gather` before any of these steps begins. Threads give no such guarantee.
         if self.is_strict and self.is_in_loop:
             step.group = self.ledger.group_of(step)
         step.handles = self.ledger.handled()
@@ -339,7 +340,7 @@ class Run:
     async def perform(
         self, step: Try, produce: Callable[[Try], Awaitable[BaseException | None]]
     ) -> Ending:
-        """Return the stored outcome of a step, or else the one that `produce` gives it."""
+        """Return the stored outcome of a step, or else call `produce` to get a new outcome."""
         stored = step.outcome
         value = None
         try:

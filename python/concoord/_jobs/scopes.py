@@ -41,17 +41,23 @@ class Scopes:
     def __init__(self) -> None:
         """Start with no running step."""
         self._outside = Scope(None)
-        """The scope of the plain threads that belong to no step."""
+        """The scope of the plain threads that belong to no step.
+
+        A plain thread is a thread that the task starts with `threading.Thread`.
+        """
         self._inside = self._outside
-        """The scope of the plain threads that started during the current outermost step."""
+        """The scope of the plain threads that started during the current outermost step.
+
+        A plain thread is a thread that the task starts with `threading.Thread`.
+        """
         self._older: set[threading.Thread] = set()
         """The threads that already existed when that step began."""
         self._starters: dict[Asker, call_stacks.CallStack] = {}
 
     def asker(self) -> Asker:
         """Return the calling thread or asyncio task, with its scope."""
-        # A plain thread has no scope in its context. It counts as a part of the running step unless
-        # the thread is older than that step.
+        # A thread that was started with `threading.Thread` has no scope in its context. It counts
+        # as a part of the running step unless the thread is older than that step.
         is_older = threading.current_thread() in self._older
         return Asker(
             _current.get() or (self._outside if is_older else self._inside),

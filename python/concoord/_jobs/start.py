@@ -35,7 +35,7 @@ def start_job(
 
     If the method raises, the job was never started. `per_key` is how many jobs of this task with
     this `key` may run at once, if that is not to be the limit of the task. The other options are
-    those of `Task.start`.
+    the same as for `Task.start`.
     """
     jobs = get(hosted_class(JOBS, "concoord.start_job"), queue)
     if rules.current.limits_encoding:

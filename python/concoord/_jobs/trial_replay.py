@@ -50,6 +50,8 @@ IDLE_SECONDS = 0.2
 CANCELLATIONS_MAX = 10
 """A held step ignores this many cancellations. One more ends the trial replay.
 
+A held step is a step that the trial replay keeps from returning or raising.
+
 A limit is needed because a cancel scope of AnyIO cancels again in each iteration of the event loop.
 """
 
@@ -69,7 +71,7 @@ class TrialReplay(Run):
         self._real_lease = of.lease
         self._question = question
         self._missing = set(question.wanted)
-        """The steps in question that the task has not yet reached."""
+        """The steps that the trial replay is to check, and that the task has not yet reached."""
         self._lender = permits.Lender(
             is_strict_queue=of.ledger.strictness is Strictness.STRICT_QUEUE
         )
@@ -97,7 +99,7 @@ class TrialReplay(Run):
 
     @property
     def is_over(self) -> bool:
-        """Whether the trial replay has ended, so that steps are no longer held."""
+        """Whether the trial replay has ended, so that steps are no longer kept from ending."""
         has_left = self._real_lease.phase is Phase.LEFT or self.lease.phase is not Phase.WORKING
         return self._is_closed or has_left or self._lender.is_misleading or not self._missing
 
@@ -131,7 +133,10 @@ class TrialReplay(Run):
     async def perform(
         self, step: Try, produce: Callable[[Try], Awaitable[BaseException | None]]
     ) -> Ending:
-        """Replay a step's outcome, or hold the step if it has none or is a failure in question.
+        """Replay a step's outcome, or hold the step: block it until the trial replay is over.
+
+        A step is held if it has no outcome, or if it is one of the failures that the question is
+        about.
 
         A held race still runs its branches if the question is about steps inside the race.
         """
@@ -159,7 +164,7 @@ class TrialReplay(Run):
     async def conclude(
         self, step: Try, ending: bytes | BaseException, given_up: Mapping[str, int]
     ) -> None:
-        """Drop the outcome of a race, so that nothing is stored and the race stays held."""
+        """Drop the outcome of a race, so that nothing is stored and the race stays blocked."""
 
     async def _hold(self) -> None:
         """Block the calling step until the trial replay is over."""
@@ -180,7 +185,11 @@ class TrialReplay(Run):
         self._lender.end()
 
     async def _watch(self) -> None:
-        """Lend the permits of held steps, and end the trial replay when its time is up."""
+        """Lend the permits of held steps, and end the trial replay when its time is up.
+
+        A held step is blocked until the trial replay ends. To lend its permits lets other steps use
+        its places in semaphores and thread pools.
+        """
         while not self.is_over:
             await self.lease.scheduler.sleep(CHECK_SECONDS)
             self._lender.unblock()

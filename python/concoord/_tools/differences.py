@@ -21,7 +21,10 @@ UNSAVED_TITLE = "concoord could not save some objects"
 
 _INTERVAL_SECONDS = 0.25
 _FORGETFUL_REPLICA = 1
-"""The index of the forgetful replica. It is not 0, since replica 0 leads until a test stops it."""
+"""The index of the replica that caches no objects, and restarts its worker now and then.
+
+It is not 0, since replica 0 leads until a test stops it.
+"""
 
 _LOGGED = re.compile(
     r"difference at entry \d+: (?P<difference>.*)"

@@ -92,7 +92,7 @@ def _prepared(cls: Any, data: Values) -> Values:
 
 @functools.lru_cache(maxsize=1024)
 def before_validators(cls: Any) -> list[Any]:
-    """Return those of the whole model, in the order in which they run."""
+    """Return the `mode="before"` validators of the whole model, in the order in which they run."""
     core, found = sys.modules["pydantic_core"], []
     for each in reversed(cls.__pydantic_decorators__.model_validators.values()):
         if each.info.mode == "before":

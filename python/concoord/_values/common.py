@@ -50,7 +50,10 @@ _MARKS = {it.name: it for it in (Mark.ITSELF, Mark.METHOD, Mark.CALLABLE)}
 
 
 class Parts(NamedTuple):
-    """The name and the fields under which a common value is encoded."""
+    """The name and the fields under which a common value is encoded.
+
+    A common value is a standard value without a type of its own in the encoding, such as a `deque`.
+    """
 
     name: str
     fields: list[tuple[str, Any]]
@@ -83,7 +86,7 @@ def least_bytes(value: Any) -> int | None:
 
 
 def take_apart(value: Any) -> Parts:
-    """Return the parts of a common value."""
+    """Return the name and the fields under which a value such as a `deque` is encoded."""
     if issubclass(type(value), Substitute):
         value = value.value
     name, fields = _named_fields(value)
@@ -91,7 +94,7 @@ def take_apart(value: Any) -> Parts:
 
 
 def data_of(value: Any) -> Any:
-    """Return the lists, dicts and numbers that stand for a common value in plain JSON."""
+    """Return the plain JSON data (lists, dicts and numbers) for a value such as a `deque`."""
     name, fields = _named_fields(value.value if issubclass(type(value), Substitute) else value)
     if name in ("array", "number"):
         return value.tolist()

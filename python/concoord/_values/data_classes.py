@@ -1,4 +1,4 @@
-"""The adapter for dataclasses, also those of pydantic."""
+"""The adapter for dataclasses, including the dataclasses of pydantic."""
 
 from __future__ import annotations
 

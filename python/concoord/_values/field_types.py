@@ -71,6 +71,6 @@ def take_apart(value: Any) -> Parts:
 
 
 def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:
-    """Create an instance, or return `None` if the fields are not those of one."""
+    """Create an instance, or return `None` if the fields don't suit the class."""
     fits = fields.keys() == {ROOT} and isinstance(fields[ROOT], _plain_type(cls) or ())
     return cls(fields[ROOT]) if fits else None

@@ -92,13 +92,15 @@ def reads_of(cls: type, name: str) -> list[str]:
     """Return the names of the calls that may read an attribute, in the order of their reach.
 
     The caller tries them in this order, since a class does not always show what the read needs.
+    The reach says how much a call may do: read a stored attribute, run read-only code, or write.
     """
     kind = kind_of(cls, name)
     least = Reach.STORED
     if kind is Kind.PROPERTY:
         least = reach_of(cls, name)
     elif open_block() is not None:
-        # A transaction can't repeat a call with a greater reach, so the first must have enough.
+        # A transaction can't repeat a call with a greater reach (how much the call may do), so the
+        # first call must be allowed enough.
         is_dynamic = kind is Kind.NOTHING and has_operator(cls, "__getattr__")
         if is_dynamic or has_operator(cls, "__getattribute__"):
             least = Reach.WRITE

@@ -71,7 +71,10 @@ refuse changes.
 
 
 def begin_call() -> None:
-    """Begin a call in a worker. The containers that earlier calls froze now accept changes."""
+    """Begin a call in a worker. The containers that earlier calls froze now accept changes.
+
+    A frozen container is a part of an attribute's copy, and raises `TypeError` at a change.
+    """
     global _of_this_call
     _of_this_call = {}
 
@@ -119,7 +122,10 @@ def frozen_callable(items: list[Any] | dict[Any, Any], call: Callable[..., Any])
 
 
 def unfrozen(value: Any) -> Any:
-    """Return a plain container with the items of a frozen one, and any other value as it is."""
+    """Return a plain container with the items of a frozen one, and any other value as it is.
+
+    A frozen container is a part of an attribute's copy, and raises `TypeError` at a change.
+    """
     base = _BASES.get(type(value))
     return value if base is None else _filled(_empty_like(value, base), base, value)
 

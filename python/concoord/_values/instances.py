@@ -64,7 +64,7 @@ _EXACT = frozenset({
     *PLAIN, type(None), bool, complex, bytearray, memoryview, datetime.datetime, datetime.date,
     datetime.time, datetime.timedelta, decimal.Decimal, uuid.UUID, Record, Row,
 })  # fmt: skip
-"""The classes whose own instances have an encoding, unlike those of their subclasses."""
+"""The classes whose own instances have an encoding. Instances of their subclasses have none."""
 
 _STANDARD_MODULES = frozenset({
     "_hashlib", "binascii", "concurrent.futures._base", "json.decoder", "signal",

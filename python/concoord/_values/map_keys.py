@@ -16,7 +16,7 @@ from concoord._values.kinds import fields_of, has_default_value
 from concoord.standin import Origin, Record, Unreadable
 
 DEPTH_MAX = 16
-"""More deeply nested parts of a key get no list.
+"""More deeply nested parts of a key get no list of their fields with default values.
 
 The limit ends the recursion for a key that contains itself, which the encoder then refuses.
 """

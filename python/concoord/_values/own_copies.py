@@ -21,10 +21,10 @@ Clients of earlier releases ignore it, because every class already has an attrib
 """
 
 _copies: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
-"""The marked copies that this process has decoded, by their ids."""
+"""The copies of called objects that this process has decoded, by their ids."""
 
 _with_slots: collections.OrderedDict[int, Any] = collections.OrderedDict()
-"""The marked copies that allow no weak reference. Only the latest ones are kept."""
+"""The copies of called objects that allow no weak reference. Only the latest are kept."""
 
 
 class OwnCopy:

@@ -57,12 +57,12 @@ def marked(error: BaseException) -> BaseException:
 
 
 def marked_if_own(error: BaseException) -> BaseException:
-    """Mark an exception that a method has raised, but only if its class is ConCoord's own."""
+    """Mark a method's exception as a `PartlyRunError`, but only if its class is ConCoord's own."""
     return marked(error) if is_own(error) else error
 
 
 def original_class(error: BaseException) -> type[BaseException]:
-    """Return the class that an exception had before it was marked."""
+    """Return the class that an exception had before it was marked as a `PartlyRunError`."""
     cls = type(error)
     return cls.__bases__[0] if vars(cls).get("__reduce__") is _reduce else cls
 

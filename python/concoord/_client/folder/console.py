@@ -35,13 +35,16 @@ class Console:
     """Prints the replica's log in this process, as soon as no other program holds the lock."""
 
     def __init__(self, folder: Folder) -> None:
-        """Start without the console lock. `claim` tries to take it."""
+        """Start without the lock on the file `console`. `claim` tries to take it."""
         self._folder = folder
         self._lock: PrivateFile | None = None
         self._shown_bytes = 0
 
     def claim(self) -> bool:
-        """Take the console lock if it is free. Return whether this process holds it now."""
+        """Take the console lock if it is free. Return whether this process holds it now.
+
+        The program that holds the lock on the file `console` prints the replica's log.
+        """
         if self._lock is not None and self._lock.is_open:
             return True
         lock = self._folder.file(CONSOLE)

@@ -67,12 +67,12 @@ class Folder:
             return PrivateFile(os.open(".", os.O_RDONLY, dir_fd=self.descriptor))
 
     def file(self, name: str) -> PrivateFile:
-        """Open or create a file in the subfolder, for appending. Forked children close it."""
+        """Open or create a file in `concoord-open`, for appending. Forked children close it."""
         with no_fork:
             return PrivateFile(self.open_for_forks(name))
 
     def open_for_forks(self, name: str) -> int:
-        """Open or create a file in the subfolder, and return a descriptor that forks inherit."""
+        """Open or create a file in `concoord-open`, and return a descriptor that forks inherit."""
         flags = os.O_RDWR | os.O_CREAT | os.O_APPEND
         return os.open(f"{OWN_FOLDER}/{name}", flags, 0o600, dir_fd=self.descriptor)
 

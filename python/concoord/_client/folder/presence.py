@@ -79,7 +79,7 @@ def opening(path: Path, classes: Sequence[str], timeout: float) -> Iterator[Open
 
 
 def leave_unused_folders() -> None:
-    """Leave each folder for which this process has closed all its sessions."""
+    """Stop using each data folder for which this process has closed all its sessions."""
     for presence in list(_by_address.values()):
         with no_fork:
             presence.clients = [it for it in presence.clients if it.health()[0] != "closed"]
@@ -89,7 +89,7 @@ def leave_unused_folders() -> None:
 
 
 def leave_all_folders() -> None:
-    """Leave all folders, whether or not their sessions are closed. Call this before exiting."""
+    """Stop using all data folders, even if their sessions are open. Call this before exiting."""
     while _by_address:
         _, presence = _by_address.popitem()
         presence.leave()
@@ -127,8 +127,8 @@ def _enter(folder: Folder, client: Client, classes: Sequence[str]) -> Opening:
         _wait_for_replica(launcher, folder, classes, client.timeout)
     except FolderError:
         if is_first_time:
-            # Remove the subfolder that was just created. A replica of an earlier release would
-            # refuse a data folder that contains it.
+            # Remove the subfolder `concoord-open` that was just created. A replica of an earlier
+            # release would refuse a data folder that contains it.
             _remove_own_files(folder)
         raise
     presence.watch()

@@ -67,7 +67,7 @@ class Facets:
         """Return how to run a call of an attribute or operator, or `None` to refuse the call.
 
         A call is refused if the member is not public, or would do more than the call's reach
-        allows.
+        allows: read a stored attribute, run read-only code, or change the object.
         """
         name = facet.name
         if name.startswith("_"):

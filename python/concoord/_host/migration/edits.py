@@ -99,7 +99,7 @@ class Edit:
         return reasons
 
     def check_numbers(self) -> None:
-        """Raise `MigrationError` if the new numbers would make objects skip or repeat one."""
+        """Raise `MigrationError` if new numbers would make objects skip or repeat a migration."""
         installed = max(self._earlier.numbers, default=0)
         if self._new_numbers and self._new_numbers[0] < installed:
             raise MigrationError(

@@ -59,7 +59,10 @@ _limited: dict[int | None, Library] = {}
 
 
 def follow_rules() -> None:
-    """Limit all loaded libraries if the cluster version asks for it. Otherwise undo the limits."""
+    """Limit each loaded BLAS library to one thread, if the cluster version asks for that.
+
+    Otherwise give the libraries their earlier numbers of threads back.
+    """
     if rules.current.limits_blas:
         for module in list(sys.modules.values()):
             limit_for(module)
@@ -70,7 +73,10 @@ def follow_rules() -> None:
 
 
 def limit_for(module: Any) -> None:
-    """Limit the BLAS libraries that a module is linked with, if the cluster version asks for it."""
+    """Limit the BLAS libraries that a module is linked with to one thread.
+
+    This does nothing unless the cluster version asks for that limit.
+    """
     if not rules.current.limits_blas or not _is_extension_of_a_package(module):
         return
     try:

@@ -71,7 +71,10 @@ def _debugger(console: Path) -> Any:
 
 
 class _Keyboard:
-    """The debugger's input: reads the terminal, until another program takes the console lock."""
+    """The debugger's input: reads the terminal, until another program takes the console lock.
+
+    The holder of that lock is the program that shows the replica's output in its terminal.
+    """
 
     def __init__(self, console: Path) -> None:
         self._console = console

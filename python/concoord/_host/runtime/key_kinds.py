@@ -1,4 +1,4 @@
-"""Warns of a key or a search of another kind than the stored keys, such as 42 among texts."""
+"""Warns if a key or a searched value differs in kind from the stored keys, as 42 among texts."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _NAMES = {
 
 
 def warn(subject: str, clash: Clash) -> None:
-    """Warn the caller. `subject` is what has the key."""
+    """Warn the caller that a key differs in kind from the stored keys. `subject` has the key."""
     caller_warnings.add(
         f"{subject} has {_NAMES[Kind(clash['kind'])]} where stored keys have "
         f"{_NAMES[Kind(clash['stored_kind'])]}. These are never equal, and sort apart: convert it"

@@ -97,7 +97,10 @@ class _Reader:
         self._members = functools.cache(lambda place: list(self._read_members(place)))
 
     def values(self, text: str, places: list[_Place]) -> list[bytes]:
-        """Return the sort keys that `text` may mean, each appended to the prefix of its place."""
+        """Return the sort keys that `text` may mean, each appended to the prefix of its place.
+
+        A place is a position inside the keys of the index. Its prefix encodes the earlier values.
+        """
         found = [it.prefix + key for it in places for key in self._meanings(text, it)]
         if text == _NULL and self._index.keep_none:
             found += (it.prefix + index_key((None,)) for it in places)
@@ -133,7 +136,10 @@ class _Reader:
         return stored or prefixes[:1]
 
     def _meanings(self, text: str, place: _Place) -> list[bytes]:
-        """Return the sort keys that a string may mean, for each kind stored at this place."""
+        """Return the sort keys that a string may mean, for each kind stored at this place.
+
+        A kind is a group of types that sort together. A place is a position in the index's keys.
+        """
         if len(text) > TEXT_CHARS_MAX:
             return []
         found = []
@@ -167,7 +173,7 @@ class _Reader:
         return [it.removeprefix(place.prefix) + _TUPLE_END for it in prefixes]
 
     def _midnight(self, text: str, place: _Place) -> list[bytes]:
-        """Parse a date as midnight in UTC, if this place has datetimes with a time zone."""
+        """Parse a date as midnight in UTC, if the stored keys are datetimes with a time zone."""
         with contextlib.suppress(ValueError):
             day = datetime.date.fromisoformat(text)
             key = sort_key(datetime.datetime.combine(day, datetime.time(), datetime.timezone.utc))
@@ -176,7 +182,7 @@ class _Reader:
         return []
 
     def _read_examples(self, place: _Place) -> list[Any]:
-        """Return one stored value of each kind that occurs at this place.
+        """Return one stored value of each kind that occurs at this position in the keys.
 
         If nothing is stored, return a `str`. The search finds nothing then, whatever the kind.
         """

@@ -145,10 +145,10 @@ def _whole_attributes(index: Index) -> list[str | None]:
 
 
 def check_keys(index: Index, search: Search, entries: RecordRange, *, is_empty: bool) -> None:
-    """Warn of values that don't fit the stored keys, and refuse such bounds."""
+    """Warn of searched values of another kind than the stored keys, and refuse such bounds."""
     if search.has_texts or any(it == [] for it in search.values if type(it) is list):
         return
-    # One value of `any_of` shows their kind.
+    # The first value of an `any_of` stands for all its values when kinds are compared.
     values = tuple(it[0] if type(it) is list else it for it in search.values)
     prefix = joined(values)
     bounds = [it for it in (search.start, search.stop, search.prefix) if it is not None]

@@ -135,7 +135,7 @@ def _has_rules(value: Any) -> bool:
 
 
 def _groups(times: list[datetime.datetime]) -> list[tuple[int, ...]]:
-    """Return the groups of times that one change of rules may have moved, as positions in `times`.
+    """Return the positions in `times` of each group that one change of zone rules may have moved.
 
     The groups are each time alone, all times of one zone, and all times.
     """

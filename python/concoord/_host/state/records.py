@@ -46,7 +46,7 @@ class Adopted(NamedTuple):
 
 
 class Undone(NamedTuple):
-    """The waits and the arguments that an undo has unpickled together with the instance."""
+    """The parked calls, timers, locks and arguments that an undo has loaded with the instance."""
 
     waits: Any
     arguments: Any
@@ -181,6 +181,7 @@ class RecordFormat:
         """Pickle an instance for a later undo, together with its waits and the arguments.
 
         One pickle holds all three, because they may share parts. The instance may be `None`.
+        The waits are the object's parked calls, timers and held locks.
         """
         with Apart():
             value = None if instance is None else self._serializer.to_value(instance)

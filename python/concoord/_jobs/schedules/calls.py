@@ -374,7 +374,7 @@ class BaseRun(Generic[Nothing]):
     due: datetime.datetime
     """The due time, in the time zone of the schedule. It is the same for all attempts."""
     token: int
-    """The fencing token. It is greater than those of all earlier runs of this schedule."""
+    """The fencing token. It is greater than the tokens of all earlier runs of this schedule."""
     attempt: int
     """The number of this attempt, from 1. Attempts of clients that died waiting count, too."""
     failures: int
