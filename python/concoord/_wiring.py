@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import importlib
 import sys
-import threading
 from typing import TYPE_CHECKING, Any
 
 from concoord._base import hooks, old_names
@@ -107,10 +106,15 @@ def load_all_before_fork() -> None:
     Otherwise another thread could be in the middle of an import at the fork. The child lacks that
     thread, and would wait forever for the half-imported module.
     """
-    if threading.active_count() == 1:
+    # Unlike `threading`, this function also sees the threads that a server in C has started.
+    if len(sys._current_frames()) == 1:  # noqa: SLF001 - it is documented
         return
     for module in (*HOMES.values(), *_IMPORTED_FOR_CALLS):
         importlib.import_module(module)
+    # A thread may be importing a further module, such as `concoord.aio`. An import waits for it.
+    for module in list(sys.modules):
+        if module.startswith("concoord."):
+            importlib.import_module(module)
 
 
 def add_names_of_imported_modules() -> None:
