@@ -178,16 +178,20 @@ class _SharedPatches:
         self._create = create
         self._users: set[object] = set()
         self._applied: list[_Patch] = []
+        self._is_complete = False
+        """False also if a stopping worker has interrupted a thread between two of the patches."""
         self._lock = threading.RLock()
         """Reentrant, because a garbage collection can close a generator, and so end its block."""
 
     def add_user(self, user: object) -> None:
         with self._lock:
             self._users.add(user)
-            if not self._applied:
+            if not self._is_complete:
+                self._undo()
                 self._applied = self._create()
                 for patch in self._applied:
                     patch.apply()
+                self._is_complete = True
 
     def remove_user(self, user: object) -> None:
         with self._lock:
@@ -202,12 +206,10 @@ class _SharedPatches:
         self._undo()
 
     def _undo(self) -> None:
-        applied = self._applied
-        # A stopping worker may interrupt this thread in the loop. The next user must then apply
-        # all patches again.
-        self._applied = []
-        for patch in reversed(applied):
+        self._is_complete = False
+        for patch in reversed(self._applied):
             patch.undo()
+        self._applied = []
 
 
 class _Patch:
