@@ -532,6 +532,32 @@ fn hanging_call_does_not_wait_for_the_backlog_of_a_follower_whose_repair_is_post
     }
 }
 
+/// The call crashes the worker of the next leader, so only the lagging follower can still run it.
+#[test]
+fn answered_call_of_a_dead_leader_waits_for_a_follower_whose_repair_is_postponed() {
+    for seed in few_or_all_seeds(2, 10) {
+        let mut world = three_hosts(seed);
+        let slow = world.follower();
+        let client = lag_until_repaired(&mut world, slow, 2);
+        append_for(&mut world, client, 100);
+        let leader = world.leader();
+        let next = 3 - leader - slow;
+        world.crash_on_poison = [next].into();
+        world.pause_worker(next, true);
+        world.call(client, object(&LIST.class, "light"), "append", vec![Value::Int(-1)]).unwrap();
+        world.run_for(SECOND / 10);
+        world.crash(leader, End::Killed);
+        world.wait_for(10 * SECOND, |world| world.leads(next));
+        world.pause_worker(next, false);
+
+        world.run_for(200 * SECOND);
+        assert_eq!(count(&world, "skip during a silence"), 0, "seed {seed}");
+        let last = world.submit(client, object(&LIST.class, "light"), "length", vec![]);
+        world.wait_for(200 * SECOND, |world| world.result(last).is_some());
+        assert!(matches!(world.result(last), Some(Ok(_))), "seed {seed}");
+    }
+}
+
 #[test]
 fn repair_is_not_postponed_if_built_in_writes_collect_behind_a_slow_worker() {
     let mut world = three_hosts(0);

@@ -256,9 +256,9 @@ impl Copies {
         self.follower.state_replaced();
     }
 
-    /// Ends the pause between the repairs of a worker that lags, so that a postponed repair begins.
-    pub(crate) fn end_lag_pause(&mut self) {
-        self.follower.end_lag_pause();
+    /// Notes that a verdict waits for this follower's worker. A postponed repair then begins.
+    pub(crate) const fn note_waiting_verdict(&mut self) {
+        self.follower.note_waiting_verdict();
     }
 
     pub(crate) fn set_members(&mut self, view: &View, me: ReplicaId, actions: &mut Actions) {

@@ -81,8 +81,10 @@ pub(super) struct Follower {
     /// keep all replicas busy.
     pacing: Pacing,
     /// The longer pause between repairs of a worker that lags. It applies only while the waiting steps
-    /// take little memory and disk space, and ends if a verdict waits for this worker.
+    /// take little memory and disk space, and no verdict waits for this worker.
     lag_pacing: Pacing,
+    /// Whether a verdict has waited for this worker since the last attempt at a repair.
+    delays_verdict: bool,
     repair_count: u64,
     /// When the last repair of a stuck worker has ended.
     worker_repaired_at: Option<Duration>,
@@ -341,8 +343,8 @@ impl Follower {
         self.give_up(facts, actions);
     }
 
-    pub(super) fn end_lag_pause(&mut self) {
-        self.lag_pacing = Pacing::default();
+    pub(super) const fn note_waiting_verdict(&mut self) {
+        self.delays_verdict = true;
     }
 
     pub(super) fn state_replaced(&mut self) {
@@ -374,8 +376,17 @@ impl Follower {
         }
         if let Some(PlannedRepair { since: Some(since), .. }) = self.repair {
             self.repair = None;
-            self.lags_at = None;
+            self.delays_verdict = false;
+            self.forget_lag(facts);
             self.record_attempt(facts.now().saturating_sub(since).min(PAUSE_MAX), facts);
+        }
+    }
+
+    /// Forgets that the worker needs a repair for its lag, unless that repair is postponed. A leader
+    /// whose worker hangs shares no checkpoint at which this follower could measure its lag again.
+    fn forget_lag(&mut self, facts: Facts<'_>) {
+        if !self.lag_pacing.is_pausing(facts.now()) {
+            self.lags_at = None;
         }
     }
 
@@ -421,11 +432,7 @@ impl Follower {
         }
         if self.source.is_none() {
             self.repair = None;
-            // Remember a postponed repair for the next leader. If that leader's worker hangs, it shares
-            // no checkpoint at which this follower could measure its lag again.
-            if !self.lag_pacing.is_pausing(facts.now()) {
-                self.lags_at = None;
-            }
+            self.forget_lag(facts);
             self.awaits_comparison = false;
             return false;
         }
@@ -477,8 +484,9 @@ impl Follower {
         let still_lags = self.lags_at.is_some_and(|index| !has_run_until(index, facts));
         // Ignore the pause if the waiting steps take much memory or disk space. The repair must then
         // free that space, even if the worker will lag again.
-        let is_postponed =
-            status.pressure == Pressure::Low && self.lag_pacing.is_pausing(facts.now());
+        let is_postponed = status.pressure == Pressure::Low
+            && !self.delays_verdict
+            && self.lag_pacing.is_pausing(facts.now());
         if still_lags && !is_postponed && !self.is_source_partial {
             Some(RepairCause::Lag)
         } else {
