@@ -14,7 +14,7 @@ use thiserror::Error;
 pub enum FatalError {
     #[error("a witness starts no cluster: name a replica to join")]
     WitnessWithoutCluster,
-    #[error("{0} belongs to another cluster than the one that this replica began to join")]
+    #[error("{0} belongs to another cluster than the cluster that this replica began to join")]
     OtherCluster(Address),
     #[error("{0} refuses this replica: {1}")]
     Refused(Address, ExternalError),

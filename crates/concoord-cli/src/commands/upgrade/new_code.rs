@@ -191,6 +191,6 @@ fn fingerprint<'a>(
 ) -> Result<Fingerprint, Failure> {
     let parts = BTreeMap::from_iter(parts.map(|(name, version)| (name.into(), version.into())));
     Fingerprint::new(parts).ok_or_else(|| {
-        Failure::new(Exit::Refused, "the code has too many files: run the command in its folder")
+        Failure::new(Exit::Refused, "the code has too many files: run the command in a folder that contains only the hosted code")
     })
 }
