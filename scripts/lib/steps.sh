@@ -74,8 +74,6 @@ in_background() {
     (
         set +m
         job= remark=' (in the background)'
-        # At the lowest priority, the checks delay no test.
-        [[ $1 != code_checks ]] || renice -n 19 -p $BASHPID >/dev/null
         "$1"
     ) </dev/null &>"$notes/background" &
     job=$!
