@@ -75,6 +75,10 @@ fn log_hanging_call(world: &mut World) -> Submitted {
     let client = world.client();
     let list = || object(&LIST.class, "hanging");
     world.call(client, list(), "length", vec![]).unwrap();
+    // A leader whose worker is paused with a backlog may admit no further call.
+    world.wait_for(20 * SECOND, |world| {
+        world.up().iter().all(|node| world.backlog_bytes(*node) == 0)
+    });
     (0..world.nodes()).for_each(|node| world.pause_worker(node, true));
     world.unit_times.hanging_item = Some(-1);
     let call = world.submit(client, list(), "append", vec![Value::Int(-1)]);
