@@ -8,8 +8,6 @@ import dataclasses
 import datetime
 import functools
 import importlib
-import os
-import threading
 import weakref
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
@@ -27,6 +25,7 @@ from concoord._base.interface import (
     module_name,
     needed_by,
 )
+from concoord._base.no_fork import one_local_step
 from concoord._base.search import Row, Search, only_name
 from concoord._concoord import TRANSACTION_CALLS_MAX, LocalDriver, decode
 from concoord._host import findings
@@ -65,13 +64,6 @@ if TYPE_CHECKING:
     from concoord._values.forwarding import ObjectName
 
 T = TypeVar("T")
-
-_one_step = threading.RLock()
-"""Threads take turns, since the functions of `concoord` know only one driver at a time."""
-
-os.register_at_fork(
-    before=_one_step.acquire, after_in_parent=_one_step.release, after_in_child=_one_step.release
-)
 
 
 class Key(NamedTuple):
@@ -217,7 +209,7 @@ class LocalObjects:
         check_type("prefix", prefix, str, "a str")
         check_type("after", after, str | None, "a str")
         class_name, _ = self._key(cls, "")
-        with _one_step:
+        with one_local_step:
             return self._driver.names(class_name, prefix, after)
 
     def find(
@@ -302,7 +294,7 @@ class LocalObjects:
     def exists(self, cls: type, name: ObjectName = "") -> bool:
         """Return whether an object exists."""
         refuse_in_block("concoord.exists")
-        with _one_step:
+        with one_local_step:
             return self._driver.exists(self._key(cls, name))
 
     def remove(self, cls: type, name: ObjectName = "") -> bool:
@@ -334,7 +326,7 @@ class LocalObjects:
         if passed < datetime.timedelta():
             message = "time can't go back"
             raise ValueError(message)
-        with _one_step:
+        with one_local_step:
             end_ms = self._clock_ms + passed // datetime.timedelta(milliseconds=1)
             due = self._driver.wake_at()
             while due is not None and due <= end_ms:
@@ -371,7 +363,7 @@ class LocalObjects:
 
     def _run(self, apply: Callable[[LocalStep], bool], calls: list[Call]) -> tuple[bool, LocalStep]:
         """Run one step. Return whether it has succeeded."""
-        with _one_step, self._activated():
+        with one_local_step, self._activated():
             self._step += 1
             step = LocalStep(self._step, self._clock_ms, self.caller, calls)
             has_succeeded = apply(step)
@@ -415,7 +407,7 @@ class LocalObjects:
             classes.add(type(part))
             return NotImplemented
 
-        with _one_step:
+        with one_local_step:
             try:
                 # Pickling is only a way to walk through all parts of the arguments.
                 pickling.dumps(tuple(given), reducer_override=check_part)
