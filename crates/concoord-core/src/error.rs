@@ -19,12 +19,11 @@ pub enum FatalError {
     #[error("{0} refuses this replica: {1}")]
     Refused(Address, ExternalError),
     #[error(
-        "{0} runs an older release of ConCoord at a cluster version below 4, which this release can't work \
-         with. Finish the move to release 2.3 first (from 2.0 or 2.1, by way of 2.2), and start this \
-         replica again when `concoord members` shows cluster version 4. A new cluster of 2.3 gets there \
-         by itself. The release that this replica ran before can still use its data folder. If all \
-         replicas have data folders, you can instead stop them all, and start them with this release. If \
-         the other replicas run 2.4 already, update {0} and start this replica again"
+        "{0} runs an older release of ConCoord at a cluster version below 4, so this replica stops. The \
+         release that this replica ran before can still use its data folder: start that release again. \
+         Finish the move to release 2.3 on all replicas (from 2.0 or 2.1, by way of 2.2), and start 2.4 once \
+         `concoord members` shows cluster version 4. If all replicas have data folders, you can instead \
+         stop them all, and start them with 2.4. If the others run 2.4 already, update {0}"
     )]
     OlderPeer(Address),
     #[error("the persisted view contains no voter: `concoord rebuild` sets the data folder aside")]
