@@ -148,7 +148,10 @@ fn has_any_raised(world: &World) -> bool {
 fn fault(world: &mut World) {
     let leader = world.up().into_iter().find(|node| world.leads(*node));
     let other = world.random.below(world.nodes() as u64) as usize;
-    let node = leader.filter(|_| world.random.chance(70)).unwrap_or(other);
+    let node = match leader {
+        Some(leader) if world.random.chance(70) => leader,
+        _ => other,
+    };
     match world.random.below(6) {
         0 | 1 if world.is_up(node) => {
             let end = any_end(world);
@@ -328,7 +331,8 @@ fn replica_whose_log_raises_the_version_does_not_stop_for_an_old_peer() {
         install_new_release(&mut world);
         (0..2).for_each(|node| start(&mut world, node));
         world.wait_for(10 * SECOND, has_leader);
-        let (leader, follower) = (world.leader(), world.follower());
+        let leader = world.leader();
+        let follower = world.follower();
         let last = world.log_on_disk(leader).1;
         // The first entry of the leader is empty, and the second one raises the version.
         world.write_times.insert(follower, SECOND / 2);

@@ -155,7 +155,7 @@ impl Changed {
         all.into_values()
     }
 
-    /// Picks a random object among those that have changed since the last pick, so that its growth
+    /// Picks at random one of the objects that have changed since the last pick, so that its growth
     /// can be measured. Returns `None` if fewer than [`OBJECTS_PER_SAMPLE`] have changed.
     pub(super) fn take_sample(&self) -> Option<Sample> {
         self.0.with(|state| {

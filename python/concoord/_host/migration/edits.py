@@ -113,7 +113,7 @@ class Edit:
             )
 
     def is_due(self, number: int) -> bool:
-        """Return whether an object whose last migration was `number` has to run a further one."""
+        """Return whether an object whose last migration was `number` needs a later migration."""
         return number < self.number_after(number)
 
     def number_after(self, number: int) -> int:

@@ -164,7 +164,10 @@ impl World {
         let UnitTimes { percent, usual, factor, hanging_percent, hanging_item, of_items, .. } =
             unit_times;
         let takes_time = *percent > 0 || hanging_item.is_some();
-        let Some(call) = call.step.call().filter(|_| takes_time) else { return 0 };
+        if !takes_time {
+            return 0;
+        }
+        let Some(call) = call.step.call() else { return 0 };
         let [Value::Int(item), ..] = Arguments::decode(&call.arguments).unwrap().positional[..]
         else {
             return 0;
