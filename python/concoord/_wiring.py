@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import importlib
 import sys
+import threading
 from typing import TYPE_CHECKING, Any
 
 from concoord._base import hooks, old_names
@@ -106,12 +107,11 @@ def load_all_before_fork() -> None:
     Otherwise another thread could be in the middle of an import at the fork. The child lacks that
     thread, and would wait forever for the half-imported module.
     """
-    # Unlike `threading`, this function also sees the threads that a server in C has started.
-    if len(sys._current_frames()) == 1:  # noqa: SLF001 - it is documented
-        return
-    for module in (*HOMES.values(), *_IMPORTED_FOR_CALLS):
-        importlib.import_module(module)
-    # A thread may be importing a further module, such as `concoord.aio`. An import waits for it.
+    if threading.active_count() > 1:
+        for module in (*HOMES.values(), *_IMPORTED_FOR_CALLS):
+            importlib.import_module(module)
+    # A thread may be importing a further module, such as `concoord.aio`. And `threading` does not
+    # count the threads that a server in C has started. An import waits for the importing thread.
     for module in list(sys.modules):
         if module.startswith("concoord."):
             importlib.import_module(module)
