@@ -433,11 +433,7 @@ impl Replica {
             }
             // The verdict needs this follower's report, and so waits for its whole backlog. If that
             // backlog calls for a repair, begin the repair now: the follower then abstains.
-            // But a member that is out of reach may have answered the call, and this follower may be the
-            // only one that can still run it.
-            if facts.all_with_objects_follow(from) {
-                copies.note_waiting_verdict();
-            }
+            copies.note_waiting_verdict();
         }
         let recovery = verdicts.handle_report(from, report, facts, actions);
         self.perform(recovery);

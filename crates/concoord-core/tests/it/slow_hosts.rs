@@ -539,7 +539,8 @@ fn answered_call_of_a_dead_leader_waits_for_a_follower_whose_repair_is_postponed
         let mut world = three_hosts(seed);
         let slow = world.follower();
         let client = lag_until_repaired(&mut world, slow, 2);
-        append_for(&mut world, client, 150);
+        // The pause lasts 240 s. With an odd seed, it ends while the verdict waits.
+        append_for(&mut world, client, [150, 235][seed as usize % 2]);
         let leader = world.leader();
         let next = 3 - leader - slow;
         world.crash_on_poison = [next].into();

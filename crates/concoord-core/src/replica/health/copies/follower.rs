@@ -71,6 +71,8 @@ pub(super) struct Follower {
     tolerated: Tolerated,
     /// The index of the last comparison at which the worker lagged enough to need a repair.
     lags_at: Option<u64>,
+    /// The source of that comparison.
+    lag_source: Option<ReplicaId>,
     /// When this replica has last proposed a comparison.
     proposed_at: Option<Duration>,
     /// Whether this replica has proposed a comparison, and has applied none since.
@@ -487,11 +489,28 @@ impl Follower {
         let is_postponed = status.pressure == Pressure::Low
             && !self.delays_verdict
             && self.lag_pacing.is_pausing(facts.now());
-        if still_lags && !is_postponed && !self.is_source_partial {
+        if still_lags
+            && !is_postponed
+            && !self.is_source_partial
+            && !self.must_keep_backlog(status, facts)
+        {
             Some(RepairCause::Lag)
         } else {
             None
         }
+    }
+
+    /// Whether a repair for the worker's lag must wait for a member that is out of reach.
+    ///
+    /// That member may have answered a call that fails at the leader. This worker may then be the only one
+    /// that can still run the call, but a follower abstains during its repair. So a repair that may have been
+    /// postponed begins only while all members follow the leader. Pressure overrides that rule only if the lag
+    /// was measured under the present source.
+    fn must_keep_backlog(&self, status: LocalStatus<'_>, facts: Facts<'_>) -> bool {
+        let is_repeated = self.lag_pacing.last_end.is_some();
+        let is_urgent = status.pressure > Pressure::Low && self.lag_source == self.source;
+        let all_follow = facts.serving_leader().is_some_and(|it| facts.all_with_objects_follow(it));
+        is_repeated && !is_urgent && !all_follow
     }
 
     /// Handles a reconciliation that waits for this follower's checkpoint or for the source's. Begins
@@ -535,6 +554,7 @@ impl Follower {
         let has_failed = reconciliation.lacks_checkpoint() && !is_coming;
         if is_overdue && !has_run_until(reconciliation.index, facts) {
             self.lags_at = Some(reconciliation.index);
+            self.lag_source = Some(reconciliation.source);
             self.give_up(facts, actions);
         } else if has_failed || since_shared.is_some_and(|waited| waited >= COMPARISON_TIMEOUT) {
             self.give_up(facts, actions);
