@@ -422,18 +422,13 @@ impl Replica {
         let facts = base.facts();
         let is_unable = health.lacks_worker() || copies.is_repairing();
         let is_undecided = report.attempt >= facts.machine.state().containment.undecided;
-        if is_undecided
+        if is_unable
+            && is_undecided
             && facts.serving_leader() == Some(from)
             && facts.machine.last_run() < report.attempt.step
-            && let Some(culprit) = &report.culprit
+            && let Some(culprit) = report.culprit
         {
-            if is_unable {
-                let abstain = WorkerAction::Abstain(report.attempt, culprit.clone());
-                return actions.push(Action::Worker(abstain));
-            }
-            // The verdict needs this follower's report, and so waits for its whole backlog. If that
-            // backlog calls for a repair, begin the repair now: the follower then abstains.
-            copies.note_waiting_verdict();
+            return actions.push(Action::Worker(WorkerAction::Abstain(report.attempt, culprit)));
         }
         let recovery = verdicts.handle_report(from, report, facts, actions);
         self.perform(recovery);

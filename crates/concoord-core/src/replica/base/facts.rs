@@ -120,12 +120,6 @@ impl<'a> Facts<'a> {
         self.heard_within(id, self.config.election_timeout)
     }
 
-    /// Whether each other member with objects has recently reported that `leader` is its leader.
-    pub(crate) fn all_with_objects_follow(&self, leader: ReplicaId) -> bool {
-        let leader_of = |id| self.health_reports.of(id)?.report.leader;
-        self.other_members_with_objects().all(|id| leader_of(id) == Some(leader))
-    }
-
     /// Whether no message of that member has arrived within the dead timeout.
     pub(crate) fn is_silent(&self, id: ReplicaId) -> bool {
         !self.heard_within(id, self.config.dead_timeout)

@@ -256,11 +256,6 @@ impl Copies {
         self.follower.state_replaced();
     }
 
-    /// Notes that a verdict waits for this follower's worker. A postponed repair then begins.
-    pub(crate) const fn note_waiting_verdict(&mut self) {
-        self.follower.note_waiting_verdict();
-    }
-
     pub(crate) fn set_members(&mut self, view: &View, me: ReplicaId, actions: &mut Actions) {
         self.divergence.set_members(view, me, actions);
         self.shared.set_members(view);

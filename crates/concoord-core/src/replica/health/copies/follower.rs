@@ -71,8 +71,6 @@ pub(super) struct Follower {
     tolerated: Tolerated,
     /// The index of the last comparison at which the worker lagged enough to need a repair.
     lags_at: Option<u64>,
-    /// The source of that comparison.
-    lag_source: Option<ReplicaId>,
     /// When this replica has last proposed a comparison.
     proposed_at: Option<Duration>,
     /// Whether this replica has proposed a comparison, and has applied none since.
@@ -83,10 +81,8 @@ pub(super) struct Follower {
     /// keep all replicas busy.
     pacing: Pacing,
     /// The longer pause between repairs of a worker that lags. It applies only while the waiting steps
-    /// take little memory and disk space, and no verdict waits for this worker.
+    /// take little memory and disk space.
     lag_pacing: Pacing,
-    /// Whether a verdict has waited for this worker since the last attempt at a repair.
-    delays_verdict: bool,
     repair_count: u64,
     /// When the last repair of a stuck worker has ended.
     worker_repaired_at: Option<Duration>,
@@ -345,10 +341,6 @@ impl Follower {
         self.give_up(facts, actions);
     }
 
-    pub(super) const fn note_waiting_verdict(&mut self) {
-        self.delays_verdict = true;
-    }
-
     pub(super) fn state_replaced(&mut self) {
         let Self { source, pacing, lag_pacing, repair_count, worker_repaired_at, .. } =
             std::mem::take(self);
@@ -378,17 +370,8 @@ impl Follower {
         }
         if let Some(PlannedRepair { since: Some(since), .. }) = self.repair {
             self.repair = None;
-            self.delays_verdict = false;
-            self.forget_lag(facts);
-            self.record_attempt(facts.now().saturating_sub(since).min(PAUSE_MAX), facts);
-        }
-    }
-
-    /// Forgets that the worker needs a repair for its lag, unless that repair is postponed. A leader
-    /// whose worker hangs shares no checkpoint at which this follower could measure its lag again.
-    fn forget_lag(&mut self, facts: Facts<'_>) {
-        if !self.lag_pacing.is_pausing(facts.now()) {
             self.lags_at = None;
+            self.record_attempt(facts.now().saturating_sub(since).min(PAUSE_MAX), facts);
         }
     }
 
@@ -434,13 +417,20 @@ impl Follower {
         }
         if self.source.is_none() {
             self.repair = None;
-            self.forget_lag(facts);
+            self.lags_at = None;
             self.awaits_comparison = false;
             return false;
         }
         self.end_waiting(status, facts, actions);
         if let Some(reconciliation) = &mut self.reconciliation {
             reconciliation.turn(status.is_writing, facts.now(), actions);
+        }
+        // During the pause between repairs for lag, forget each measurement, so that the next repair needs
+        // a fresh one. An old measurement could start a repair while a call hangs at the leader. This
+        // follower would then abstain, although it may be the only member that can still run that call.
+        // Under pressure there is no such pause, because the repair must free memory or disk space.
+        if status.pressure == Pressure::Low && self.lag_pacing.is_pausing(facts.now()) {
+            self.lags_at = None;
         }
         let pause =
             if status.pressure == Pressure::Critical { PAUSE_MIN } else { self.pacing.pause };
@@ -484,33 +474,7 @@ impl Follower {
             return Some(RepairCause::Diverged);
         }
         let still_lags = self.lags_at.is_some_and(|index| !has_run_until(index, facts));
-        // Ignore the pause if the waiting steps take much memory or disk space. The repair must then
-        // free that space, even if the worker will lag again.
-        let is_postponed = status.pressure == Pressure::Low
-            && !self.delays_verdict
-            && self.lag_pacing.is_pausing(facts.now());
-        if still_lags
-            && !is_postponed
-            && !self.is_source_partial
-            && !self.must_keep_backlog(status, facts)
-        {
-            Some(RepairCause::Lag)
-        } else {
-            None
-        }
-    }
-
-    /// Whether a repair for the worker's lag must wait for a member that is out of reach.
-    ///
-    /// That member may have answered a call that fails at the leader. This worker may then be the only one
-    /// that can still run the call, but a follower abstains during its repair. So a repair that may have been
-    /// postponed begins only while all members follow the leader. Pressure overrides that rule only if the lag
-    /// was measured under the present source.
-    fn must_keep_backlog(&self, status: LocalStatus<'_>, facts: Facts<'_>) -> bool {
-        let is_repeated = self.lag_pacing.last_end.is_some();
-        let is_urgent = status.pressure > Pressure::Low && self.lag_source == self.source;
-        let all_follow = facts.serving_leader().is_some_and(|it| facts.all_with_objects_follow(it));
-        is_repeated && !is_urgent && !all_follow
+        if still_lags && !self.is_source_partial { Some(RepairCause::Lag) } else { None }
     }
 
     /// Handles a reconciliation that waits for this follower's checkpoint or for the source's. Begins
@@ -554,7 +518,6 @@ impl Follower {
         let has_failed = reconciliation.lacks_checkpoint() && !is_coming;
         if is_overdue && !has_run_until(reconciliation.index, facts) {
             self.lags_at = Some(reconciliation.index);
-            self.lag_source = Some(reconciliation.source);
             self.give_up(facts, actions);
         } else if has_failed || since_shared.is_some_and(|waited| waited >= COMPARISON_TIMEOUT) {
             self.give_up(facts, actions);
