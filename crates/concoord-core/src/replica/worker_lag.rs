@@ -10,8 +10,9 @@
 //! | 2 s | [`FAULT`] | The host has a fault. The replica transfers leadership, starts elections later than the others, and gets no delegated reads | `fitness` |
 //! | 3 s | [`NOT_READY`] | The replica sends its clients away, if another voter has no problem | `health` |
 //! | any lag, and 3 s without a finished step | [`STALLED`] | The leader no longer slows calls down for this worker | `majority_pace` |
-//! | 10 s | [`Pressure::repair_lag`] | A follower is *repaired*: it takes the leader's state. What counts is the lag of an entry at which the replicas compare their objects, so a worker that catches up is left alone. The next such repair is postponed by 2 to 30 minutes, unless a call fails at the leader | `copies::follower` |
-//! | 1 s, if 32 MiB of steps or 64 MiB of checkpoints wait, or if their log takes much of the free disk | [`Pressure::High`] | The same repair, which is not postponed by minutes | `copies::follower` |
+//! | 10 s | [`Pressure::repair_lag`] | A follower is *repaired*: it takes the leader's state. What counts is the lag of an entry at which the replicas compare their objects, so a worker that catches up is left alone | `copies::follower` |
+//! | 60 s | [`REPAIR_AGAIN`] | The same repair, if the worker was repaired for its lag in the last 30 minutes | `copies::follower` |
+//! | 1 s, if 32 MiB of steps or 64 MiB of checkpoints wait, or if their log takes much of the free disk | [`Pressure::High`] | The same repair, also if the last one was recent | `copies::follower` |
 //! | any lag, if 96 MiB of steps wait | [`Pressure::Critical`] | The same repair, with a pause of only 0.5 s | `copies::follower` |
 //! | none, but a step, read or restore has waited for four times `--apply-timeout` | [`WorkerLag::overdue_for`] | As for [`NOT_READY`] | `health` |
 //!
@@ -47,6 +48,11 @@ pub(crate) const NOT_READY: Duration = Duration::from_secs(3);
 
 /// A worker has stalled if it has had any lag for this time, and has finished no step meanwhile.
 pub(crate) const STALLED: Duration = Duration::from_secs(3);
+
+/// A follower that was recently repaired for its lag is repaired again only at this lag. A higher
+/// threshold would make repairs rarer still. But a failover to that follower, and the verdict on a
+/// hanging call, wait until the follower has run its backlog.
+pub(crate) const REPAIR_AGAIN: Duration = Duration::from_mins(1);
 
 /// What has collected behind the worker.
 #[derive(Clone, Copy)]
@@ -167,12 +173,17 @@ impl WorkerLag {
 impl WorkerLag {
     /// Returns the lag of the worker, minus the time that the worker has spent on reads.
     pub(crate) fn time(&self) -> Duration {
-        self.entries.lag(self.measured_at).saturating_sub(self.excused)
+        self.with_reads().saturating_sub(self.excused)
+    }
+
+    /// Returns the lag of the worker, including the time that the worker has spent on reads.
+    pub(crate) fn with_reads(&self) -> Duration {
+        self.entries.lag(self.measured_at)
     }
 
     /// Whether the worker is behind, even if reads are the cause.
     pub(crate) fn is_behind(&self) -> bool {
-        self.entries.lag(self.measured_at) >= BEHIND
+        self.with_reads() >= BEHIND
     }
 
     /// Returns the lag of the unfinished entry at that index, including the time of reads.

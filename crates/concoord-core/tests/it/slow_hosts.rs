@@ -470,20 +470,15 @@ fn one_slow_follower_holds_nothing_back() {
 fn repairs_of_a_host_that_stays_slow_become_rarer() {
     let mut world = three_hosts(0);
     let slow = world.follower();
-    world.clients_follow_leader = true;
-    // Each step takes about a second at the slow follower, while the client makes two calls a second.
-    world.slowness.insert(slow, 2000);
-    let client = world.client();
-    let mut repaired_at = Vec::new();
-    for item in 0..1100 {
-        world.call(client, object(&LIST.class, "light"), "append", vec![Value::Int(item)]).unwrap();
-        world.run_for(SECOND / 2);
-        if world.repairs(slow) > repaired_at.len() as u64 {
-            repaired_at.push(world.now / SECOND);
-        }
+    let client = lag_until_repaired(&mut world, slow, 1);
+    let first = world.now / SECOND;
+    while world.repairs(slow) == 1 {
+        assert!(world.now < 600 * SECOND, "{}", world.dump());
+        append_for(&mut world, client, 1);
     }
-    let [first, second, third] = repaired_at[..] else { panic!("repairs at {repaired_at:?} s") };
-    assert!(second - first >= 119 && third - second >= 239, "repairs at {repaired_at:?} s");
+    // The lag grows by half a second in each second, so it reaches a minute after two minutes.
+    let second = world.now / SECOND;
+    assert!(first < 75 && (120..200).contains(&(second - first)), "at {first} and {second} s");
 }
 
 /// Makes two hosted calls a second.
@@ -508,12 +503,12 @@ fn lag_until_repaired(world: &mut World, slow: usize, repairs: u64) -> ClientId 
 }
 
 #[test]
-fn hanging_call_is_skipped_after_the_backlog_of_a_follower_whose_repair_is_postponed() {
+fn hanging_call_is_skipped_after_the_backlog_of_a_follower_that_stays_slow() {
     for seed in few_or_all_seeds(2, 10) {
         let mut world = three_hosts(seed);
         let slow = world.follower();
         let client = lag_until_repaired(&mut world, slow, 2);
-        append_for(&mut world, client, 150);
+        append_for(&mut world, client, 100);
         if seed % 2 == 1 {
             let leader = world.leader();
             world.crash(leader, End::Killed);
@@ -525,8 +520,8 @@ fn hanging_call_is_skipped_after_the_backlog_of_a_follower_whose_repair_is_postp
         world.unit_times.hanging_item = Some(-1);
         let call =
             world.submit(client, object(&LIST.class, "light"), "append", vec![Value::Int(-1)]);
-        // The follower has fallen behind for 150 s, and then needs its own time limit for the call.
-        world.wait_for(200 * SECOND, |world| world.result(call).is_some());
+        // The follower has fallen behind for 100 s, and then needs its own time limit for the call.
+        world.wait_for(130 * SECOND, |world| world.result(call).is_some());
         let result = world.result(call);
         assert!(matches!(result, Some(Err(Error::Refusal(Refusal::ObjectCrashed)))), "{result:?}");
     }
@@ -534,13 +529,13 @@ fn hanging_call_is_skipped_after_the_backlog_of_a_follower_whose_repair_is_postp
 
 /// The call crashes the worker of the next leader, so only the lagging follower can still run it.
 #[test]
-fn answered_call_of_a_dead_leader_waits_for_a_follower_whose_repair_is_postponed() {
+fn answered_call_of_a_dead_leader_waits_for_a_follower_that_stays_slow() {
     for seed in few_or_all_seeds(2, 10) {
         let mut world = three_hosts(seed);
         let slow = world.follower();
         let client = lag_until_repaired(&mut world, slow, 2);
-        // The pause lasts 240 s. With an odd seed, it ends while the verdict waits.
-        append_for(&mut world, client, [150, 235][seed as usize % 2]);
+        // With an odd seed, the follower's lag reaches a minute while the verdict waits.
+        append_for(&mut world, client, [50, 110][seed as usize % 2]);
         let leader = world.leader();
         let next = 3 - leader - slow;
         world.crash_on_poison = [next].into();
@@ -560,11 +555,11 @@ fn answered_call_of_a_dead_leader_waits_for_a_follower_whose_repair_is_postponed
 }
 
 #[test]
-fn repair_is_not_postponed_if_built_in_writes_collect_behind_a_slow_worker() {
+fn repair_is_repeated_early_if_built_in_writes_collect_behind_a_slow_worker() {
     let mut world = three_hosts(0);
     let slow = world.follower();
     let client = lag_until_repaired(&mut world, slow, 1);
-    let pause_end = world.now + 119 * SECOND;
+    let lags_a_minute_at = world.now + 119 * SECOND;
     append_for(&mut world, client, 40);
     assert_eq!(world.repairs(slow), 1);
 
@@ -574,7 +569,7 @@ fn repair_is_not_postponed_if_built_in_writes_collect_behind_a_slow_worker() {
         world.call(client, reference, "set", vec![Value::Bytes(vec![0; 1 << 20])]).unwrap();
     }
     world.wait_for(20 * SECOND, |world| world.repairs(slow) == 2);
-    assert!(world.now < pause_end);
+    assert!(world.now < lags_a_minute_at);
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::raft::Pace;
 use crate::reconcile::{CopyAnswer, PartialCheckpoint, Tolerated, WalkStep, WrittenKeys};
 use crate::replica::base::{Actions, Facts};
 use crate::replica::health::divergence::Divergence;
-use crate::replica::worker_lag::Pressure;
+use crate::replica::worker_lag::{Pressure, REPAIR_AGAIN};
 
 /// How long a comparison waits for this follower's own checkpoint after the leader has shared its
 /// checkpoint. This is longer than any [`Pressure::repair_lag`], and shorter than the time for which
@@ -37,10 +37,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 const QUIET_TIME: Duration = Duration::from_mins(2);
 
-/// The shortest and the longest pause between two repairs of a worker that lags. These pauses are long
-/// because a repair does not make a host faster, and starting a new worker costs the host further time.
-const LAG_PAUSE_MIN: Duration = Duration::from_mins(2);
-const LAG_PAUSE_MAX: Duration = Duration::from_mins(30);
+/// For this long after a repair of its lagging worker, a host counts as one that stays slow.
+const STAYS_SLOW_TIME: Duration = Duration::from_mins(30);
 
 /// Why a follower needs a repair.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -80,9 +78,8 @@ pub(super) struct Follower {
     /// The pause between repairs of any cause. Without it, a class that diverges at each call would
     /// keep all replicas busy.
     pacing: Pacing,
-    /// The longer pause between repairs of a worker that lags. It applies only while the waiting steps
-    /// take little memory and disk space.
-    lag_pacing: Pacing,
+    /// When the last repair of a lagging worker has ended.
+    lag_repaired_at: Option<Duration>,
     repair_count: u64,
     /// When the last repair of a stuck worker has ended.
     worker_repaired_at: Option<Duration>,
@@ -103,19 +100,15 @@ struct Pacing {
 }
 
 impl Pacing {
-    /// Records the end of a repair. Doubles the pause, up to `longest`, if this repair has begun soon
-    /// after the previous pause. Otherwise resets the pause to `shortest`. `taken` is the duration of
-    /// this repair.
-    fn record(&mut self, shortest: Duration, longest: Duration, taken: Duration, now: Duration) {
-        let began_at = now.saturating_sub(taken);
-        let is_repeated = self.has_ended_within(self.pause + QUIET_TIME, began_at);
-        let pause = if is_repeated { 2 * self.pause } else { shortest };
-        self.pause = pause.min(longest);
-        self.last_end = Some(now);
-    }
-
-    fn is_pausing(&self, now: Duration) -> bool {
-        self.has_ended_within(self.pause, now)
+    /// Starts the pause after a repair, whether the repair has succeeded or not. Doubles the pause if
+    /// this repair has followed soon after the previous pause. The pause is at least as long as the
+    /// time `taken` by the repair.
+    fn record(&mut self, taken: Duration, facts: Facts<'_>) {
+        let is_repeated = self.has_ended_within(self.pause + QUIET_TIME, facts.now());
+        let pause = if is_repeated { 2 * self.pause } else { PAUSE_MIN };
+        let longest = PAUSE_MAX.min(4 * facts.config.compare_interval);
+        self.pause = pause.min(longest).max(taken);
+        self.last_end = Some(facts.now());
     }
 
     /// Whether the last repair has ended less than `time` ago.
@@ -307,10 +300,9 @@ impl Follower {
         );
         actions.note(Level::WARN, text);
         reconciliation.end(true, actions);
-        let taken = facts.now().saturating_sub(since);
-        self.record_attempt(taken, facts);
+        self.pacing.record(facts.now().saturating_sub(since), facts);
         if cause == RepairCause::Lag {
-            self.lag_pacing.record(LAG_PAUSE_MIN, LAG_PAUSE_MAX, taken, facts.now());
+            self.lag_repaired_at = Some(facts.now());
         }
         self.repair_count += 1;
         if cause == RepairCause::StuckWorker {
@@ -342,12 +334,12 @@ impl Follower {
     }
 
     pub(super) fn state_replaced(&mut self) {
-        let Self { source, pacing, lag_pacing, repair_count, worker_repaired_at, .. } =
+        let Self { source, pacing, lag_repaired_at, repair_count, worker_repaired_at, .. } =
             std::mem::take(self);
         *self = Self {
             source,
             pacing,
-            lag_pacing,
+            lag_repaired_at,
             repair_count,
             worker_repaired_at,
             ..Self::default()
@@ -371,16 +363,8 @@ impl Follower {
         if let Some(PlannedRepair { since: Some(since), .. }) = self.repair {
             self.repair = None;
             self.lags_at = None;
-            self.record_attempt(facts.now().saturating_sub(since).min(PAUSE_MAX), facts);
+            self.pacing.record(facts.now().saturating_sub(since).min(PAUSE_MAX), facts);
         }
-    }
-
-    /// Starts the pause after a repair, whether the repair has succeeded or not. The pause is at least
-    /// as long as the time `taken` by the repair.
-    fn record_attempt(&mut self, taken: Duration, facts: Facts<'_>) {
-        let longest = PAUSE_MAX.min(4 * facts.config.compare_interval);
-        self.pacing.record(PAUSE_MIN, longest, taken, facts.now());
-        self.pacing.pause = self.pacing.pause.max(taken);
     }
 }
 
@@ -425,11 +409,10 @@ impl Follower {
         if let Some(reconciliation) = &mut self.reconciliation {
             reconciliation.turn(status.is_writing, facts.now(), actions);
         }
-        // During the pause between repairs for lag, forget each measurement, so that the next repair needs
-        // a fresh one. An old measurement could start a repair while a call hangs at the leader. This
-        // follower would then abstain, although it may be the only member that can still run that call.
-        // Under pressure there is no such pause, because the repair must free memory or disk space.
-        if status.pressure == Pressure::Low && self.lag_pacing.is_pausing(facts.now()) {
+        // Forget each measurement of a tolerated lag, so that the next repair needs a fresh one. An old
+        // measurement could start a repair while a call hangs at the leader. This follower would then
+        // abstain, although it may be the only member that can still run that call.
+        if self.tolerates_lag(status, facts) {
             self.lags_at = None;
         }
         let pause =
@@ -454,6 +437,14 @@ impl Follower {
             self.awaits_comparison = true;
         }
         is_due
+    }
+
+    /// Whether this host stays slow, and its worker does not yet lag enough for another repair. A repair
+    /// makes no host faster, and starting a new worker costs the host further time. Under pressure no
+    /// lag is tolerated, because the repair must free memory or disk space.
+    fn tolerates_lag(&self, status: LocalStatus<'_>, facts: Facts<'_>) -> bool {
+        let stays_slow = self.lag_repaired_at.is_some_and(|at| facts.now() < at + STAYS_SLOW_TIME);
+        stays_slow && status.pressure == Pressure::Low && status.lag.with_reads() < REPAIR_AGAIN
     }
 
     fn repair_cause(
@@ -535,22 +526,4 @@ fn may_be_ahead(member: ReplicaId, facts: Facts<'_>) -> bool {
 /// Whether the worker has run all steps up to the entry at that index.
 fn has_run_until(index: u64, facts: Facts<'_>) -> bool {
     facts.machine.steps().finished(facts.consensus.applied_index()) >= index
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pause_doubles_after_a_long_repair_but_not_after_a_quiet_time() {
-        let mut pacing = Pacing::default();
-        let mut pause_after = |start, end| {
-            let taken = Duration::from_mins(end - start);
-            pacing.record(LAG_PAUSE_MIN, LAG_PAUSE_MAX, taken, Duration::from_mins(end));
-            pacing.pause
-        };
-        assert_eq!(pause_after(0, 5), LAG_PAUSE_MIN);
-        assert_eq!(pause_after(7, 12), 2 * LAG_PAUSE_MIN);
-        assert_eq!(pause_after(19, 24), LAG_PAUSE_MIN);
-    }
 }
