@@ -50,7 +50,6 @@ mod sequence;
 mod stored_value;
 mod table;
 mod tracker;
-mod version1;
 mod wait_queue;
 mod wait_timeout;
 

@@ -18,6 +18,7 @@ pub mod format;
 pub mod journal;
 mod machine;
 pub mod object;
+mod old_versions;
 pub mod peer;
 pub mod raft;
 pub mod reconcile;

@@ -12,40 +12,39 @@
 //! ```
 
 mod answer_hash;
-mod applying;
+pub(crate) mod applying;
 mod argument_order;
 mod blocking;
 mod calls;
-mod catalog;
+pub(crate) mod catalog;
 mod containment;
-mod directory;
+pub(crate) mod directory;
 mod encoding;
 pub(crate) mod event_state;
 mod guards;
-mod hosted_steps;
-mod idempotency;
+pub(crate) mod hosted_steps;
+pub(crate) mod idempotency;
 mod inspection;
-mod objects;
+pub(crate) mod objects;
 mod own_acts;
-mod pending_upgrade;
-mod queries;
+pub(crate) mod pending_upgrade;
+pub(crate) mod queries;
 mod quota_rules;
-mod quota_state;
+pub(crate) mod quota_state;
 mod recorder;
-mod records;
+pub(crate) mod records;
 pub mod saved_objects;
 pub(crate) mod session;
-mod state;
+pub(crate) mod state;
 mod stored_objects;
 #[cfg(test)]
 mod tests;
-mod tracked;
+pub(crate) mod tracked;
 mod transactions;
 mod upgrade_steps;
-mod version1;
-mod waits;
+pub(crate) mod waits;
 mod watch_calls;
-mod watches;
+pub(crate) mod watches;
 
 use std::sync::Arc;
 
@@ -84,6 +83,7 @@ use crate::classes::Classes;
 use crate::error::{MissingClass, RestoreError};
 use crate::format::durable::{Content, Snapshot};
 use crate::format::entry::{Command, Times};
+use crate::old_versions::machine as version1;
 
 /// The classes that a replica starts with. A new cluster has these. A replica of an existing cluster
 /// gets the default class and the code from there.

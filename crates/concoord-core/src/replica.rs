@@ -34,9 +34,9 @@
 //! - `repairs`: it acts on what `Copies` decides;
 //! - `status`: what the server asks.
 
-mod base;
+pub(crate) mod base;
 mod entries;
-mod events;
+pub(crate) mod events;
 mod health;
 mod membership;
 mod peer_problems;

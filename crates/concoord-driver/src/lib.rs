@@ -48,8 +48,8 @@
 //! - No result depends on a cache, or on how the replica divides an entry into requests.
 //! - No frame, savepoint, woken call, event or note outlives its step. `Step::end` asserts that.
 //! - No state is locked while code of a user runs: see `python::cells`.
-//! - Cluster versions differ only in `Rules` and in the modules `version2`. Version 1 has no records,
-//!   so `worker::version1` runs its calls without the driver.
+//! - Cluster versions differ only in `Rules` and in `old_versions`. Version 1 has no records,
+//!   so `old_versions::worker` runs its calls without the driver.
 
 mod background;
 mod base;
@@ -59,6 +59,7 @@ mod driver;
 mod formats;
 mod local_driver;
 mod objects;
+mod old_versions;
 mod operations;
 mod pickling;
 mod python;

@@ -30,5 +30,4 @@ pub(crate) mod sweep;
 pub(crate) mod table;
 mod type_list;
 pub(crate) mod unloadable;
-pub(crate) mod version2;
 pub(crate) mod wait_indexes;

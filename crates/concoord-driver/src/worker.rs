@@ -5,11 +5,10 @@
 //! write large states, and forking is not safe with several threads.
 
 mod checkpoints;
-mod connection;
+pub(crate) mod connection;
 mod growth;
-mod saving;
+pub(crate) mod saving;
 mod service;
-mod version1;
 
 use std::io;
 use std::os::fd::AsFd;

@@ -13,7 +13,6 @@ pub mod common;
 mod convert;
 mod encoded;
 mod instance;
-mod older_calls;
 pub(crate) mod shortened;
 pub mod spelling;
 mod value_writer;
@@ -28,9 +27,12 @@ pub use self::convert::FromValue;
 pub use self::encoded::{EncodedArguments, encoded_item};
 pub use self::instance::{Instance, InstanceKind};
 use self::instance::{read_named, write_named};
-pub use self::older_calls::DEFAULTS;
 pub use self::value_writer::{Collection, SizeLimit, TooLarge, ValueWriter};
 use crate::limits::VALUE_DEPTH_MAX;
+
+/// The attribute in which a key of a `Map` lists its fields that have their default values. The
+/// attribute is ignored when keys are compared.
+pub const DEFAULTS: &str = "__defaults__";
 
 /// A value of an argument or result: one of Python's types, or an instance of a user-defined data
 /// class.

@@ -68,6 +68,7 @@ mod archiver;
 pub mod config;
 mod fail_point;
 mod history;
+mod old_versions;
 mod task;
 
 // The hidden items are for the command `concoord` and for tests. They may change in any release,

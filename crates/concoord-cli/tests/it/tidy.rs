@@ -211,6 +211,21 @@ fn no_module_is_included_by_path() {
     }
 }
 
+#[test]
+fn code_of_old_cluster_versions_has_one_folder_in_each_crate() {
+    let sources = files(&["crates"], ".rs");
+    assert!(sources.iter().any(|file| file.contains("/src/old_versions/")));
+    for file in sources.iter().filter(|file| file.contains("/src/")) {
+        if file.contains("/src/old_versions/") {
+            continue;
+        }
+        let text = text(file);
+        for module in ["mod version1", "mod version2", "mod version3"] {
+            assert!(!text.contains(module), "{file} has `{module}`: move it to src/old_versions");
+        }
+    }
+}
+
 /// The modules in which each statement states one fact. A name covers its file and its folder.
 const PLAIN_MODULES: &[&str] = &[
     "crates/concoord-core/src/journal",
@@ -288,7 +303,8 @@ fn driver_uses_only_lower_layers() {
     let table = page.split("\n\n").find(|it| it.starts_with("| driver |")).unwrap();
     let layers: Vec<_> = table.lines().filter_map(|row| row.split('|').nth(1)).collect();
     let row_of = |module: &str| {
-        let top = module.split("::").nth(1).unwrap();
+        // A module in `old_versions` counts as a part of the layer of the same name.
+        let top = module.split("::").skip(1).find(|name| *name != "old_versions").unwrap();
         let row = layers.iter().position(|names| names.contains(&format!("[{top}]")));
         row.unwrap_or_else(|| panic!("ARCHITECTURE.md has no row for {top}"))
     };

@@ -12,10 +12,10 @@ use super::interface_of;
 use super::queue::{ItemStore, Queue};
 use super::stored_value::StoredValue;
 use super::tracker::{self, Tracker};
-use super::version1;
 use crate::error::RestoreError;
 use crate::object::{BoundCall, Container, ListedItem, SavedItem, Seconds};
 use crate::object::{Context, ItemChange, Items, Output};
+use crate::old_versions::builtin as version1;
 
 /// The name of the class.
 pub const CLASS: &str = "concoord.object.delayqueue.DelayQueue";

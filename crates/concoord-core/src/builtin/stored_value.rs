@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::exact_numbers::{Digits, floor};
 use crate::object::{BoundCall, Output};
+use crate::old_versions::builtin as version1;
 
 /// An encoded value. It takes little memory. Two are equal if their bytes are, so the type matters
 /// as well: 1 differs from 1.0.
@@ -72,7 +73,7 @@ impl StoredValue {
 
     /// Whether `compare_and_set` takes the two as equal. Spellings and the names of zones don't matter.
     pub(crate) fn matches(&self, other: &Self, version: Version) -> bool {
-        if super::version1::distinguishes_spellings(version) {
+        if version1::distinguishes_spellings(version) {
             self == other
         } else if version < Version::V4 {
             spelling::is_same(&self.0, &other.0)

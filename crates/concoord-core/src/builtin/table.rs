@@ -22,6 +22,7 @@ use crate::error::RestoreError;
 use crate::object::{
     BoundCall, Container, Context, ItemChange, Items, ListedItem, SavedItem, Warning,
 };
+use crate::old_versions::builtin as version1;
 
 /// Maximum bytes of an id that is saved within the key of its entry.
 const SHORT_ID_BYTES_MAX: usize = 256;
@@ -185,7 +186,7 @@ impl<T: TableItem> Table<T> {
     /// Returns the key as it is spelled here. From version 2 on, that may be another spelling. Version 1
     /// may have stored several: then the exact one comes first, then the normal form, then the oldest.
     fn respell(&self, key: Key, version: Version) -> Key {
-        if super::version1::distinguishes_spellings(version)
+        if version1::distinguishes_spellings(version)
             || !key.id.may_vary()
             || self.entries.contains_key(&key.id)
         {

@@ -16,7 +16,7 @@ use super::state::State;
 use crate::format::entry::Times;
 use crate::object::{Output, Step};
 
-pub(super) const RESULT_LIMIT: SizeLimit = SizeLimit::of(RESULT_BYTES_MAX);
+pub(crate) const RESULT_LIMIT: SizeLimit = SizeLimit::of(RESULT_BYTES_MAX);
 
 /// A consequence of an applied command outside of the state.
 pub(crate) enum Effect {
@@ -53,9 +53,9 @@ pub(crate) enum Ending {
 
 /// The entry that is being applied: its index, the state that it changes, and the receiver of its
 /// effects.
-pub(super) struct Applying<'a> {
+pub(crate) struct Applying<'a> {
     pub(super) index: u64,
-    pub(super) state: &'a mut State,
+    pub(crate) state: &'a mut State,
     pub(super) recorder: &'a mut Recorder,
     pub(super) effects: &'a mut dyn FnMut(Effect),
 }
@@ -100,7 +100,7 @@ impl Applying<'_> {
 
 /// Converts the result of a method to an outcome. If it can't be encoded or is too large, the
 /// outcome is an exception.
-pub(super) fn outcome_of(result: Result<impl Into<Output>, Exception>) -> Outcome {
+pub(crate) fn outcome_of(result: Result<impl Into<Output>, Exception>) -> Outcome {
     let encoded = result.and_then(|output| {
         let bytes = output.into().encode();
         let bytes = bytes.map_err(|error| Exception::builtin("ValueError", error.to_string()))?;

@@ -26,9 +26,10 @@ use super::objects::Objects;
 use super::session::Admission;
 use super::state::State;
 use super::{
-    argument_order, blocking, guards, queries, quota_rules, transactions, upgrade_steps, version1,
+    argument_order, blocking, guards, queries, quota_rules, transactions, upgrade_steps,
     watch_calls,
 };
+use crate::old_versions::machine as version1;
 
 /// What a call asks for.
 #[derive(Clone, Copy)]

@@ -31,12 +31,12 @@ pub(crate) struct Catalog {
     pub(crate) code: Arc<Code>,
     pub(crate) embedded: Vec<Interface>,
     /// The present name for each former name.
-    pub(super) renamed: BTreeMap<String, String>,
+    pub(crate) renamed: BTreeMap<String, String>,
     /// See [`Interfaces::kept`].
-    pub(super) kept: BTreeMap<String, String>,
+    pub(crate) kept: BTreeMap<String, String>,
     /// The default class that was removed. It is the default again if it returns, since clients
     /// that connected before its removal don't name it in their calls.
-    pub(super) removed_default: String,
+    pub(crate) removed_default: String,
 }
 
 /// A class of the cluster.
@@ -106,7 +106,7 @@ impl Catalog {
 
     /// Whether the cluster needs workers. They outlive the last hosted class, to end its parked
     /// calls. A second upgrade, to empty code, stops them.
-    pub(super) fn has_worker(&self) -> bool {
+    pub(crate) fn has_worker(&self) -> bool {
         !self.code.is_empty()
     }
 

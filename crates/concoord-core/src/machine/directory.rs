@@ -22,23 +22,23 @@ pub(crate) struct ObjectId(pub(crate) u64);
 
 impl ObjectId {
     /// The object that a cluster is founded with.
-    pub(super) const FIRST: Self = Self(0);
+    pub(crate) const FIRST: Self = Self(0);
 }
 
 /// The objects that live in the replica, each with its encoded state.
-pub(super) type EncodedObjects = Vec<(ObjectId, Bytes)>;
+pub(crate) type EncodedObjects = Vec<(ObjectId, Bytes)>;
 
 /// The names of the objects in this process, and of the hosted ones that are watched. In version 1
 /// it has all hosted ones. Classes have their present names here.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Directory {
+pub(crate) struct Directory {
     /// By class, then by name.
     ids: BTreeMap<String, BTreeMap<String, ObjectId>>,
     names: Tracked<ObjectId, ObjectName>,
     /// Objects that were created with arguments.
-    pub(super) configured: Tracked<ObjectId, ()>,
+    pub(crate) configured: Tracked<ObjectId, ()>,
     /// The last id that was assigned.
-    pub(super) last_id: u64,
+    pub(crate) last_id: u64,
 }
 
 impl Directory {
@@ -51,7 +51,7 @@ impl Directory {
         objects.get(name).copied()
     }
 
-    pub(super) fn name(&self, id: ObjectId) -> Option<&ObjectName> {
+    pub(crate) fn name(&self, id: ObjectId) -> Option<&ObjectName> {
         self.names.get(&id)
     }
 
@@ -59,7 +59,7 @@ impl Directory {
     ///
     /// # Errors
     /// If the cluster has too many objects.
-    pub(super) fn find_or_add(&mut self, class: &str, name: &str) -> Result<ObjectId, Refusal> {
+    pub(crate) fn find_or_add(&mut self, class: &str, name: &str) -> Result<ObjectId, Refusal> {
         if let Some(id) = self.find(class, name) {
             return Ok(id);
         }
@@ -74,12 +74,12 @@ impl Directory {
         Ok(id)
     }
 
-    pub(super) fn insert(&mut self, id: ObjectId, name: ObjectName) {
+    pub(crate) fn insert(&mut self, id: ObjectId, name: ObjectName) {
         self.ids.entry(name.class.clone()).or_default().insert(name.name.clone(), id);
         self.names.insert(id, name);
     }
 
-    pub(super) fn remove(&mut self, id: ObjectId) {
+    pub(crate) fn remove(&mut self, id: ObjectId) {
         let Some(ObjectName { class, name }) = self.names.remove(&id) else { return };
         let of_class = self.ids.get_mut(&class).expect("both maps have each object");
         of_class.remove(&name);
@@ -109,7 +109,7 @@ impl Directory {
     }
 
     /// Returns all objects in the order of their ids.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (ObjectId, &ObjectName)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (ObjectId, &ObjectName)> {
         self.names.iter().map(|(id, name)| (*id, name))
     }
 

@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use super::directory::{EncodedObjects, ObjectId};
 use super::hosted_steps::StepResult;
 use super::state::State;
-use super::version1::OldState;
 use crate::error::RestoreError;
 use crate::format::durable::{Snapshot, SnapshotSummary};
+use crate::old_versions::machine::OldState;
 
 impl Snapshot {
     /// Summarizes the state for operators.

@@ -91,7 +91,7 @@ pub(crate) struct Events {
 
 impl Events {
     /// Continues with positions after this one, since the state may lack events up to it.
-    pub(super) fn skip_to(&mut self, position: u64) {
+    pub(crate) fn skip_to(&mut self, position: u64) {
         self.rules.start = self.rules.start.max(position);
     }
 

@@ -12,7 +12,7 @@ use super::applying::raised;
 use super::catalog::FoundClass;
 use super::objects::Objects;
 use super::state::State;
-use super::version1;
+use crate::old_versions::machine as version1;
 
 /// Returns the outcome of a call that must not run. A guard that the worker will check passes.
 pub(super) fn check(state: &State, objects: &Objects, call: &Call) -> Result<(), Outcome> {

@@ -72,7 +72,7 @@ pub(crate) struct SkippedStep {
 /// Sending steps.
 impl HostedSteps {
     /// Sends the worker a step that no client waits for, if there is a worker.
-    pub(super) fn send_internal(&mut self, at: &mut Applying<'_>, step: HostedStep) {
+    pub(crate) fn send_internal(&mut self, at: &mut Applying<'_>, step: HostedStep) {
         if at.state.catalog.has_worker() {
             at.state.step += 1;
             self.send(at, step);

@@ -38,7 +38,7 @@ use crate::error::RestoreError;
 const SMALL_OUTCOME_BYTES: usize = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct IdempotencyKeys {
+pub(crate) struct IdempotencyKeys {
     /// By client name. Operators share the empty name.
     clients: BTreeMap<String, ClientKeys>,
     /// The client name and the key of each call that has no outcome yet.

@@ -29,15 +29,16 @@ use super::records::{Loading, Saving};
 use super::state::State;
 use super::stored_objects::{self, Instances};
 use super::waits::Due;
-use super::{version1, watch_calls};
+use super::watch_calls;
 use crate::builtin::{keyspace, map};
 use crate::classes::{Class, Classes};
 use crate::error::RestoreError;
 use crate::object::{BoundCall, Context, Object, ObjectEffect, Output, Reply, Step};
+use crate::old_versions::machine as version1;
 
 /// The objects of this replica, without the hosted ones. A parameter `class` is the present name of
 /// a class that the catalog has.
-pub(super) struct Objects {
+pub(crate) struct Objects {
     classes: Classes,
     instances: Instances,
     /// The sum of [`Object::items`], without those that a constructor has added.
@@ -130,7 +131,7 @@ impl Objects {
     }
 
     /// Encodes all objects.
-    pub(super) fn encode(&self) -> Vec<(ObjectId, Bytes)> {
+    pub(crate) fn encode(&self) -> Vec<(ObjectId, Bytes)> {
         self.instances.iter().map(|(id, object)| (*id, object.snapshot().into())).collect()
     }
 
@@ -178,7 +179,7 @@ impl Objects {
 
     /// Deletes an object of any class with its name. The calls that are parked in this process raise
     /// `ObjectRemovedError`, which shows `name`.
-    pub(super) fn remove(&mut self, at: &mut Applying<'_>, id: ObjectId, name: &ObjectName) {
+    pub(crate) fn remove(&mut self, at: &mut Applying<'_>, id: ObjectId, name: &ObjectName) {
         // The object does not learn that these calls end: it would let others proceed in their
         // place.
         for parked in at.state.waits.at(id) {

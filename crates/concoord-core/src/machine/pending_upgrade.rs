@@ -12,18 +12,18 @@ use crate::format::entry::{StepId, Times};
 pub(crate) struct PendingUpgrade {
     pub(crate) migration: Migration,
     /// The operator's call. It is answered when the upgrade ends.
-    pub(super) call: CallId,
+    pub(crate) call: CallId,
     /// Whether steps are deferred. Until then, the objects migrate in the background.
     pub(crate) is_paused: bool,
     /// The steps that the worker gets after the upgrade, in order.
-    pub(super) deferred: Vec<(Unfinished, Times, HostedStep)>,
+    pub(crate) deferred: Vec<(Unfinished, Times, HostedStep)>,
     /// Approximate memory of these steps.
-    pub(super) deferred_bytes: usize,
+    pub(crate) deferred_bytes: usize,
 }
 
 /// A step that the worker has not finished, or not received yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Unfinished {
+pub(crate) struct Unfinished {
     pub(super) index: u64,
     pub(super) step: u64,
     pub(super) id: StepId,

@@ -21,8 +21,8 @@ use super::catalog::FoundClass;
 use super::directory::ObjectId;
 use super::objects::Objects;
 use super::state::State;
-use super::version1;
 use super::waits::Since;
+use crate::old_versions::machine as version1;
 
 /// Maximum listed holders of one object. The same limit applies to its waiters and its timers.
 const LISTED_MAX: usize = 100;
@@ -72,7 +72,7 @@ pub(super) fn classes(state: &State, objects: &Objects) -> ClassList {
 }
 
 /// Lists one page of names. `exists` tells whether a name in the directory is that of an object.
-pub(super) fn names(
+pub(crate) fn names(
     state: &State,
     search: &Search,
     exists: impl Fn(&str, ObjectId) -> bool,
@@ -115,7 +115,7 @@ pub(super) fn find(state: &State, objects: &Objects, search: &Search) -> Vec<Lis
 }
 
 /// Returns the result for [`names`] of objects in this process.
-pub(super) fn pairs(names: Vec<Listed>) -> Value {
+pub(crate) fn pairs(names: Vec<Listed>) -> Value {
     search::page(names.into_iter().map(|part| match part {
         Listed::Object(object) => object,
         Listed::Class(..) => unreachable!("the worker lists hosted classes"),

@@ -15,7 +15,7 @@ pub(crate) const TABLE: &str = "machine";
 /// The kinds of records.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Session = b's',
     IdempotencyKey = b'k',
     Name = b'n',
@@ -40,7 +40,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    pub(super) fn key(self, key: &impl Serialize) -> Vec<u8> {
+    pub(crate) fn key(self, key: &impl Serialize) -> Vec<u8> {
         postcard::to_extend(key, vec![self as u8]).expect("encoding into memory can't fail")
     }
 }

@@ -16,11 +16,11 @@ use serde::de::DeserializeOwned;
 
 use super::encoding::CapturedState;
 use super::records::{Kind, TABLE};
-use super::version1::old_records;
 use crate::builtin::built_in;
 use crate::error::RestoreError;
 use crate::format::durable::Snapshot;
 use crate::object::SavedItem;
+use crate::old_versions::machine::old_records;
 
 /// The key and the value of each record of a part of a table.
 pub type Records<'a, E> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), E>> + 'a>;

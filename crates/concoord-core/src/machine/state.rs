@@ -47,11 +47,11 @@ pub(crate) struct State {
     /// The log time of the last entry.
     pub(crate) clock_ms: u64,
     /// The number of the last step.
-    pub(super) step: u64,
+    pub(crate) step: u64,
     /// Number of calls that have ended.
     pub(crate) calls: u64,
     /// A digest of the outcomes of all calls of built-in objects.
-    pub(super) outcomes: u64,
+    pub(crate) outcomes: u64,
     /// The sum of the hashes of all answers of hosted objects. A sum does not depend on the order:
     /// a skipped call ends before earlier calls that a slow worker has not finished.
     pub(crate) answers: u64,
@@ -59,10 +59,10 @@ pub(crate) struct State {
     pub(crate) last_checkpoint: u64,
     /// The last steps of the worker that were skipped, or of which a unit was. Before version 3, only
     /// those that no client has requested.
-    pub(super) skipped: BTreeSet<u64>,
-    pub(super) directory: Directory,
-    pub(super) waits: Waits,
-    pub(super) watches: Watches,
+    pub(crate) skipped: BTreeSet<u64>,
+    pub(crate) directory: Directory,
+    pub(crate) waits: Waits,
+    pub(crate) watches: Watches,
     /// See [`Config::session_secret`](crate::replica::Config::session_secret).
     pub(crate) session_secret: [u8; 32],
     /// For each revoked client name: the time up to which its tokens are invalid, in milliseconds
@@ -70,14 +70,14 @@ pub(crate) struct State {
     pub(crate) revocations: BTreeMap<String, u64>,
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) upgrade: Option<PendingUpgrade>,
-    pub(super) idempotency_keys: IdempotencyKeys,
+    pub(crate) idempotency_keys: IdempotencyKeys,
     pub(crate) quotas: Quotas,
     pub(crate) events: Events,
     /// Version 3 encodes this and the following fields after the rest.
     #[serde(skip)]
     pub(crate) containment: Containment,
     #[serde(skip)]
-    pub(super) previous_code: Option<PreviousCode>,
+    pub(crate) previous_code: Option<PreviousCode>,
     /// Grows with each erasure.
     #[serde(skip)]
     pub(crate) erasures: u64,
@@ -96,7 +96,7 @@ impl State {
     }
 
     /// Returns the object with that name, if it exists. Its class may have any of its names.
-    pub(super) fn find(&self, name: &ObjectName) -> Option<ObjectId> {
+    pub(crate) fn find(&self, name: &ObjectName) -> Option<ObjectId> {
         self.directory.find(self.catalog.resolve(&name.class), &name.name)
     }
 

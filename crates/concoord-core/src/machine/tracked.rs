@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// An ordered map that tracks its changes. It is encoded and compared like a `BTreeMap`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(super) struct Tracked<K: Ord, V> {
+pub(crate) struct Tracked<K: Ord, V> {
     entries: BTreeMap<K, V>,
     /// The changed keys, each with whether the store has it. `None` until the first checkpoint, which
     /// writes all entries.

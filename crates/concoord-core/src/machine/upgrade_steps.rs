@@ -18,9 +18,9 @@ use super::hosted_steps::{HostedSteps, answer_operator};
 use super::objects::Objects;
 use super::pending_upgrade::PendingUpgrade;
 use super::state::State;
-use super::version1;
 use crate::classes::Classes;
 use crate::error::MissingClass;
+use crate::old_versions::machine as version1;
 
 /// Applies an operator's request.
 pub(super) fn begin(

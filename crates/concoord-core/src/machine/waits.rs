@@ -18,7 +18,7 @@ const LAST_CALL: CallId = CallId { session: SessionId(u64::MAX), sequence: u64::
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Encoded")]
-pub(super) struct Waits {
+pub(crate) struct Waits {
     parked: Tracked<CallId, Parked>,
     /// The parked calls of each object.
     by_object: BTreeSet<(ObjectId, CallId)>,
@@ -208,7 +208,7 @@ impl Waits {
     }
 
     /// Returns the timers of an object: when each is due, and its number.
-    pub(super) fn timers(&self, object: ObjectId) -> impl Iterator<Item = (u64, u64)> {
+    pub(crate) fn timers(&self, object: ObjectId) -> impl Iterator<Item = (u64, u64)> {
         self.timers.range((object, 0)..=(object, u64::MAX)).map(|((_, timer), at)| (*at, *timer))
     }
 
@@ -218,7 +218,7 @@ impl Waits {
     }
 
     /// Whether the object has no parked calls and no timers.
-    pub(super) fn is_idle(&self, object: ObjectId) -> bool {
+    pub(crate) fn is_idle(&self, object: ObjectId) -> bool {
         let calls = (object, CallId::default())..=(object, LAST_CALL);
         self.by_object.range(calls).next().is_none() && !self.schedules.contains_key(&object)
     }

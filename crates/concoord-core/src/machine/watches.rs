@@ -28,7 +28,7 @@ const TAKEN_MAX: usize = 1024;
 const TAKEN_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Watches {
+pub(crate) struct Watches {
     watched: Tracked<ObjectId, Watch>,
     /// Parked calls of watchers.
     waiting: Tracked<(ObjectId, CallId), ()>,
@@ -185,7 +185,7 @@ impl Watches {
     }
 
     /// Returns the number of watchers of that object.
-    pub(super) fn count(&self, object: ObjectId) -> usize {
+    pub(crate) fn count(&self, object: ObjectId) -> usize {
         self.watched.get(&object).map_or(0, |watch| watch.watchers.len())
     }
 

@@ -4,7 +4,7 @@
 //! - `welcome` decides how to answer the hello of a peer.
 //! - `founding` explains how replicas that all have the same `-b` list create their cluster.
 //! - `joining` makes a new replica load the cluster's code before it asks to join.
-//! - `older_peers` keeps a replica away from older releases while the cluster version is below 4.
+//! - `old_versions::peers` keeps a replica away from older releases while the cluster version is below 4.
 //!
 //! `-b` is the option of `concoord replica` that lists addresses to join through.
 //!
@@ -22,8 +22,6 @@
 mod contacts;
 mod founding;
 mod joining;
-mod older_peers;
-mod version1;
 mod welcome;
 
 use std::sync::Arc;
@@ -38,8 +36,8 @@ use tracing::Level;
 use self::contacts::Contacts;
 use self::founding::Founding;
 pub(crate) use self::joining::JoiningCode;
-use self::older_peers::OlderPeers;
 use crate::error::FatalError;
+use crate::old_versions::peers::older_peers::{self, OlderPeers};
 use crate::peer::PeerMessage;
 use crate::replica::base::{Actions, Exit, Facts, OLDEST_LIVE_VERSION, Phase};
 use crate::replica::events::{Action, Config, Contact, Rejoin};

@@ -12,7 +12,7 @@
 //! A peer gets the last checkpoint and the log after it, so that needs no quorum. It waits for a
 //! newer one only if the members or the code have changed since.
 //!
-//! `version1` has what a replica does until it has the first checkpoint after version 1.
+//! `old_versions::snapshots` has what a replica does until it has the first checkpoint after version 1.
 //!
 //! # States that can't be saved
 //!
@@ -31,7 +31,6 @@
 mod checkpoints;
 mod crashed_checkpoint;
 mod digests;
-mod version1;
 mod witness_log;
 
 use std::collections::BTreeSet;
@@ -50,13 +49,13 @@ use self::checkpoints::Checkpoints;
 use self::crashed_checkpoint::CrashedCheckpoint;
 use self::digests::Digests;
 pub(crate) use self::digests::StoreDigest;
-use self::version1::Dump;
 use self::witness_log::WitnessLog;
 use crate::error::RestoreError;
 use crate::format::durable::{Content, Persist, Record, Snapshot};
 use crate::format::entry::Command;
 use crate::format::wal::BLOCK;
 use crate::machine::{Machine, StepResult};
+use crate::old_versions::snapshots::{self as version1, Dump};
 use crate::raft::{Audience, SnapshotPosition};
 use crate::reconcile::{PartialCheckpoint, WrittenKeys};
 use crate::replica::base::{Actions, Capturing, Facts};
@@ -535,8 +534,11 @@ impl Snapshots {
             parts.consensus.offer_snapshot(Audience::Witnesses, position, snapshot);
         }
         let has_peer_asked = parts.consensus.take_snapshot_request(Audience::Replicas);
-        if has_peer_asked {
-            self.offer_dump_if_any(parts);
+        if has_peer_asked
+            && let Some(dump) = &self.dump
+            && dump.must_be_offered(self.required_index, parts)
+        {
+            self.offer(dump.position.clone(), dump.snapshot.clone(), parts);
         }
         if version1::has_dumps(parts.machine) {
             return;

@@ -47,8 +47,16 @@ const COMPONENTS: [&str; 6] = [
     "replica::upgrades",
 ];
 
-/// The files that name a cluster version outside of the modules `version1`, by crate. Each one only
-/// selects an implementation or a format.
+/// The modules in the folder `old_versions`, each with the layer of which it counts as a part.
+const OLD_VERSIONS: [(&str, &str); 4] = [
+    ("old_versions::builtin", "builtin"),
+    ("old_versions::machine", "machine"),
+    ("old_versions::peers", "replica::peers"),
+    ("old_versions::snapshots", "replica::snapshots"),
+];
+
+/// The files that name a cluster version outside of the folder `old_versions`, by crate. Each one
+/// only selects an implementation or a format.
 const SELECTING_BY_VERSION: [(&str, &[&str]); 2] = [
     (
         "concoord-core",
@@ -90,7 +98,8 @@ fn sources_of(package: &str) -> Vec<(PathBuf, String)> {
         }
     }
     let is_test = |path: &Path| path.iter().any(|part| part == "tests");
-    sources.retain(|(path, _)| !is_test(path) && path != Path::new("lib.rs"));
+    let lists_modules = |path: &Path| path == "lib.rs" || path == "old_versions.rs";
+    sources.retain(|(path, _)| !is_test(path) && !lists_modules(path));
     assert!(sources.len() > 30);
     sources
 }
@@ -105,6 +114,9 @@ fn layer_of(path: &str) -> &'static str {
     let is_word = |character: char| character.is_alphanumeric() || character == '_';
     let contains =
         |layer: &&str| path.strip_prefix(layer).is_some_and(|rest| !rest.starts_with(is_word));
+    if let Some((_, served)) = OLD_VERSIONS.iter().find(|(module, _)| contains(module)) {
+        return served;
+    }
     let layer = LAYERS.iter().copied().find(contains);
     layer.unwrap_or_else(|| panic!("add the module of {path:.40} to LAYERS"))
 }
@@ -135,6 +147,40 @@ fn modules_import_only_from_lower_ones() {
             assert!(
                 user == used || layer(used) < layer(user) && !is_sibling,
                 "{} must not use crate::{used}",
+                path.display()
+            );
+        }
+    }
+}
+
+#[test]
+fn code_of_old_versions_is_imported_only_by_the_layer_that_it_serves() {
+    for (path, code) in sources() {
+        for import in code.split("crate::").skip(1).filter(|it| it.starts_with("old_versions")) {
+            assert_eq!(layer_of(import), module(&path), "{}", path.display());
+        }
+        // This would bypass the check of the layers.
+        if path.starts_with("old_versions") {
+            let leaves_layer = if path.iter().count() == 2 { "super::" } else { "super::super" };
+            assert!(!code.contains(leaves_layer), "{}: use `crate::`", path.display());
+        }
+    }
+}
+
+/// Most modules of the machine and the replica are visible in the crate only for `old_versions`.
+#[test]
+fn other_layers_do_not_import_the_inner_modules_of_the_machine_or_the_replica() {
+    let shared = ["machine::event_state", "machine::saved_objects", "machine::session"];
+    for (path, code) in sources() {
+        for import in code.split("crate::").skip(1) {
+            let Some((top, rest)) = import.split_once("::") else { continue };
+            let is_inner = ["machine", "replica"].contains(&top)
+                && rest.starts_with(char::is_lowercase)
+                && !rest.starts_with("check_registered")
+                && !shared.iter().any(|module| import.starts_with(module));
+            assert!(
+                !is_inner || module(&path).starts_with(top),
+                "{}: {import:.40}",
                 path.display()
             );
         }
@@ -191,8 +237,7 @@ fn rules_of_version_1_are_in_their_own_modules() {
     for (package, selecting) in SELECTING_BY_VERSION {
         let mut sources = sources_of(package);
         sources.retain(|(path, code)| {
-            let is_version1 = path.with_extension("").iter().any(|part| part == "version1");
-            !is_version1
+            !path.starts_with("old_versions")
                 && ["Version::V1", "Version::V2", "has_store()"]
                     .iter()
                     .any(|text| code.contains(text))

@@ -38,7 +38,7 @@ pub(crate) struct SessionEnds {
 /// Says whether the step that ends a session also continues the unfinished cleanup for sessions
 /// that ended earlier.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum EarlierWork {
+pub(crate) enum EarlierWork {
     Continue,
     /// The earlier cleanup is left to [`SessionEnds::resume`]. So is any cleanup for the new
     /// session that would run a part of the earlier cleanup.
@@ -89,7 +89,7 @@ impl SessionEnds {
 
     /// Returns the next class that has cleanup left for ended sessions. Classes with locks to
     /// release come before classes that only have hooks to call.
-    pub(super) fn next_class(&self) -> Option<&Arc<Class>> {
+    pub(crate) fn next_class(&self) -> Option<&Arc<Class>> {
         let all = self.runner.objects().classes().by_name.iter();
         let ending = all.filter(|class| self.has_ending(class));
         let pending = self.hooked().filter(|class| self.sweep(class, |it| it.pending_count() > 0));
@@ -143,7 +143,7 @@ impl SessionEnds {
 
     /// Whether an ended session still has a parked call, a lock or a `call_when_lost` in this
     /// object.
-    pub(super) fn has_ended_at(&self, py: Python<'_>, key: &Key) -> PyResult<bool> {
+    pub(crate) fn has_ended_at(&self, py: Python<'_>, key: &Key) -> PyResult<bool> {
         for session in self.ending(&key.class) {
             if self.concerns(py, key, session)? {
                 return Ok(true);

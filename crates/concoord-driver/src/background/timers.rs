@@ -75,7 +75,7 @@ impl Timers {
         Ok(())
     }
 
-    pub(super) fn set_has_left_timers(&self, has_left_timers: bool) {
+    pub(crate) fn set_has_left_timers(&self, has_left_timers: bool) {
         self.has_left_timers.with(|own| *own = has_left_timers);
     }
 
@@ -103,7 +103,7 @@ impl Timers {
 
     /// Fires the earliest timer of an object, if that timer is due. Returns whether a timer has
     /// fired.
-    pub(super) fn fire_first(&self, py: Python<'_>, key: &Key) -> PyResult<bool> {
+    pub(crate) fn fire_first(&self, py: Python<'_>, key: &Key) -> PyResult<bool> {
         self.session_ends.release_ended(py, key)?;
         let object = self.runner.change(py, key)?;
         let Some(timer) = self.due_timer(py, key)? else { return Ok(false) };
@@ -138,7 +138,7 @@ impl Timers {
     }
 
     /// Returns the most overdue timer of all objects; `None` if no timer is due.
-    pub(super) fn most_overdue(&self, py: Python<'_>) -> PyResult<Option<FirstTimer>> {
+    pub(crate) fn most_overdue(&self, py: Python<'_>) -> PyResult<Option<FirstTimer>> {
         let mut due = self.firsts(py)?;
         due.retain(|timer| self.remaining_ms(timer.due) <= 0);
         Ok(due.into_iter().min_by(|one, other| {
@@ -149,7 +149,7 @@ impl Timers {
     }
 
     /// Returns the most overdue timer of one object; `None` if none of its timers is due.
-    pub(super) fn due_timer<'py>(
+    pub(crate) fn due_timer<'py>(
         &self,
         py: Python<'py>,
         key: &Key,

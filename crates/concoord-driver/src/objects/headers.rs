@@ -11,8 +11,8 @@ use pyo3::prelude::*;
 use super::keys::HEADER;
 use super::records::Records;
 use super::sweep::Sweep;
-use super::version2::FailureCounts;
 use crate::base::classes::{Class, Classes, Key};
+use crate::old_versions::objects::FailureCounts;
 use crate::python::cells::Exclusive;
 use crate::python::host::Host;
 

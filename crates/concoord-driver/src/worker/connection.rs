@@ -50,7 +50,7 @@ const OUTGOING_BYTES_MAX: usize = 8 << 20;
 /// together.
 const FLUSH_AFTER: Duration = Duration::from_millis(2);
 
-pub(super) struct Connection {
+pub(crate) struct Connection {
     socket: UnixStream,
     buffer: Vec<u8>,
     incoming: BytesMut,
@@ -121,7 +121,7 @@ impl Connection {
 
     /// Lets `read` load a state from the pipe of the current request. Then tells the replica
     /// whether that has succeeded.
-    pub(super) fn restore(
+    pub(crate) fn restore(
         &mut self,
         py: Python<'_>,
         read: impl FnOnce(i32) -> PyResult<()>,
@@ -133,7 +133,7 @@ impl Connection {
 
     /// Forks a process that calls `pickle`, and writes the result to the pipe of the current
     /// request.
-    pub(super) fn fork(
+    pub(crate) fn fork(
         &mut self,
         py: Python<'_>,
         id: SnapshotId,
@@ -156,7 +156,7 @@ impl Connection {
         Some(self.writers.remove(position))
     }
 
-    pub(super) fn send(&mut self, answer: &FromWorker) {
+    pub(crate) fn send(&mut self, answer: &FromWorker) {
         write_frame(answer, &mut self.outgoing);
     }
 
@@ -173,7 +173,7 @@ impl Connection {
 
     /// Runs the calls of a request with `run`, and sends their results in batches. Each batch also
     /// has the result of `wake_at`: the log time at which the worker needs the next entry.
-    pub(super) fn answer_all(
+    pub(crate) fn answer_all(
         &mut self,
         py: Python<'_>,
         activity: &Activity,
@@ -267,7 +267,7 @@ impl Connection {
 }
 
 /// Returns the text of an error for the replica.
-pub(super) fn message(py: Python<'_>, error: &PyErr) -> String {
+pub(crate) fn message(py: Python<'_>, error: &PyErr) -> String {
     let message = error.value(py).to_string();
     if message.is_empty() { error.to_string() } else { message }
 }

@@ -29,7 +29,7 @@ const FAILED: u8 = 1;
 const NO_LONGER_LARGE: u8 = 2;
 
 /// The data to write to the replica, or the reason why there is none.
-pub(super) enum Pickled<'a> {
+pub(crate) enum Pickled<'a> {
     /// The records that have changed since the last checkpoint.
     Changes(&'a Records),
     State(Bytes),

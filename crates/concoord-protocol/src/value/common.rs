@@ -66,7 +66,7 @@ impl Outcome {
 
 /// Returns whether a call has a common value, such as a `deque`, in its arguments. For a
 /// transaction, this checks the arguments of each call in the transaction.
-pub(super) fn is_in(call: &Call) -> bool {
+pub(crate) fn is_in(call: &Call) -> bool {
     if call.method != Operation::Transaction.method() {
         return is_in_arguments(&call.arguments);
     }

@@ -163,7 +163,8 @@ fn dump(unnamed: &str, moved: Vec<Value>, pickle: &[u8]) -> Vec<u8> {
     dump
 }
 
-/// Writes the fields of `OldState` in the core's `machine/version1/old_state.rs`, and the objects.
+/// Writes the fields of `OldState` in the core's `old_versions/machine/old_state.rs`, and the
+/// objects.
 fn encode(old: State, objects: &[(u64, Bytes)]) -> Vec<u8> {
     let OldView { cluster, recovery_epoch, number, members, .. } = old.view;
     let members = members.into_iter().map(|((id, address, .., witness, _), role)| {

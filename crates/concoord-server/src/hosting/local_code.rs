@@ -3,8 +3,7 @@
 //! A new cluster starts with these classes, and a backup is migrated to them. A replica of an
 //! existing cluster runs the cluster's code instead, and only reports a difference.
 
-mod backup_error;
-mod version1;
+pub(crate) mod backup_error;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -25,6 +24,7 @@ use crate::hosting::record_service::WorkerTables;
 use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
 use crate::node::config::{Backup, FieldMatching, ObjectSpec, WorkerSpec};
 use crate::node::inbox::Inbox;
+use crate::old_versions::local_code as version1;
 use crate::storage::SharedStore;
 
 /// Loads the classes of `-o`. Also returns their worker, if any class is hosted. `has_cluster`: the

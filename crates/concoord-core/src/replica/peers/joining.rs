@@ -8,6 +8,7 @@ use std::sync::Arc;
 use concoord_protocol::code::Code;
 use concoord_protocol::message::{PeerHello, Welcome};
 
+use crate::old_versions::peers as version1;
 use crate::raft::Envelope;
 use crate::replica::base::{Facts, Phase};
 
@@ -55,9 +56,7 @@ impl JoiningCode {
 
     /// Whether this joining replica must ignore a message, and wait for a later snapshot.
     pub(crate) fn would_misread(&self, message: &Envelope, facts: Facts<'_>) -> bool {
-        self.has_other_default_class
-            && needs_state(facts)
-            && super::version1::lacks_default_class(message)
+        self.has_other_default_class && needs_state(facts) && version1::lacks_default_class(message)
     }
 
     pub(super) const fn code_loaded(&mut self) {

@@ -29,7 +29,7 @@ pub(crate) enum BackupError {
 }
 
 /// Passes on a result of the backup's own code. Returns `None` if that does not run and is not needed.
-pub(super) fn or_by_position<T>(
+pub(crate) fn or_by_position<T>(
     result: Result<T, LoadError>,
     saved: &Code,
     local: &Code,

@@ -1,7 +1,5 @@
 //! The task that prepares the next worker for an upgrade, and reports how far it is.
 
-mod version1;
-
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -18,6 +16,7 @@ use crate::hosting::migration::{Migrator, Old, check_removed};
 use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
 use crate::node::config::WorkerSpec;
 use crate::node::inbox::Inbox;
+use crate::old_versions::worker_switch as version1;
 use crate::storage::SharedStore;
 
 /// Pause before a failed migration is repeated. The leader may commit the upgrade without this
@@ -89,6 +88,12 @@ impl Attempt {
             });
             sleep(RETRY_PAUSE).await;
         }
+    }
+
+    async fn migrate_dump(&self) -> Result<Successor, LoadError> {
+        let Self { spec, store, worker, migration, .. } = self;
+        let process = version1::migrate_dump(spec, store, worker.as_deref(), migration).await?;
+        Ok(Successor::Process(Box::new(process)))
     }
 
     async fn migrate_tables(&self, version: Version) -> Result<Successor, LoadError> {

@@ -19,7 +19,7 @@ use crate::error::FatalError;
 use crate::replica::base::{Facts, OLDEST_LIVE_VERSION, Phase};
 
 #[derive(Default)]
-pub(super) struct OlderPeers {
+pub(crate) struct OlderPeers {
     /// Whether a peer has shown that the version of this cluster is 4 or higher.
     is_version_raised: bool,
 }
@@ -27,7 +27,7 @@ pub(super) struct OlderPeers {
 impl OlderPeers {
     /// Whether this member must not accept that peer now. A hello does not name the cluster version, so a
     /// peer of release 2.3 waits until a welcome has named the version.
-    pub(super) fn must_reject(&self, peer: &Member, facts: Facts<'_>) -> bool {
+    pub(crate) fn must_reject(&self, peer: &Member, facts: Facts<'_>) -> bool {
         let is_at_live_version = self.is_version_raised && peer.versions.max >= OLDEST_LIVE_VERSION;
         facts.phase.has_joined()
             && facts.awaits_version_raise()
@@ -36,13 +36,13 @@ impl OlderPeers {
     }
 
     /// Returns the reason to stop, if the hello of a peer that was rejected proves an old cluster version.
-    pub(super) fn check_hello(&self, hello: &PeerHello, facts: Facts<'_>) -> Option<FatalError> {
+    pub(crate) fn check_hello(&self, hello: &PeerHello, facts: Facts<'_>) -> Option<FatalError> {
         let is_old = hello.view_id.is_some() && hello.member.versions.max < OLDEST_LIVE_VERSION;
         if is_old { self.reason_to_stop(&hello.member, facts) } else { None }
     }
 
     /// Learns the cluster version from the welcome of a peer. Returns the reason to stop, if there is one.
-    pub(super) fn check_welcome(
+    pub(crate) fn check_welcome(
         &mut self,
         welcome: &Welcome,
         facts: Facts<'_>,
@@ -68,7 +68,7 @@ impl OlderPeers {
 }
 
 /// Whether this replica's log has an entry, not yet applied, that raises the version beyond the peer's release.
-pub(super) fn is_being_raised(peer: &Member, facts: Facts<'_>) -> bool {
+pub(crate) fn is_being_raised(peer: &Member, facts: Facts<'_>) -> bool {
     facts.consensus.pending_version().is_some_and(|pending| pending > peer.versions.max)
 }
 

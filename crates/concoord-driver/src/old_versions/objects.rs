@@ -1,5 +1,5 @@
 //! The counts that cluster version 2 stores to find out which code crashes workers.
-//! `background::version2` explains how they are used.
+//! `old_versions::background` explains how they are used.
 
 use pyo3::prelude::*;
 

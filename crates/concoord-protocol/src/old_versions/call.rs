@@ -2,13 +2,9 @@
 
 use bytes::Bytes;
 
-use super::{Arguments, Value, common, zones};
 use crate::call::Call;
 use crate::operation::Operation;
-
-/// The attribute in which a key of a `Map` lists its fields that have their default values. The
-/// attribute is ignored when keys are compared.
-pub const DEFAULTS: &str = "__defaults__";
+use crate::value::{Arguments, DEFAULTS, Value, common, zones};
 
 const MAP: &str = "concoord.object.map.Map";
 

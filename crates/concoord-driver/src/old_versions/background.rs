@@ -14,12 +14,12 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 
-use super::session_ends::{EarlierWork, SessionEnds};
-use super::timers::Timers;
+use crate::background::session_ends::{EarlierWork, SessionEnds};
+use crate::background::timers::Timers;
 use crate::base::classes::{Key, LOST_HOOK};
 use crate::objects::sweep::Sweep;
-use crate::objects::version2::{FAILURES_MAX, FailureCounts};
 use crate::objects::wait_indexes::Clock;
+use crate::old_versions::objects::{FAILURES_MAX, FailureCounts};
 use crate::python::cells::Exclusive;
 use crate::python::host::Timer;
 use crate::runner::Runner;
@@ -92,13 +92,13 @@ impl Version2 {
         Ok(())
     }
 
-    pub(super) fn defers_sweep(&self) -> bool {
+    pub(crate) fn defers_sweep(&self) -> bool {
         self.defers_sweep.with(|defers| *defers)
     }
 
     /// Decides whether the end of a session also continues the cleanup for earlier sessions. If
     /// that cleanup has crashed workers, it is left out, because it could crash this step too.
-    pub(super) fn earlier_work(&self) -> EarlierWork {
+    pub(crate) fn earlier_work(&self) -> EarlierWork {
         if self.failures(|counts| counts.has_sweep_failed()) {
             EarlierWork::Leave
         } else {
@@ -106,13 +106,13 @@ impl Version2 {
         }
     }
 
-    pub(super) fn reset_sweep_failures(&self) {
+    pub(crate) fn reset_sweep_failures(&self) {
         self.failures(FailureCounts::reset_sweep);
     }
 
     /// Counts a skipped step as a failure of the cleanup for ended sessions. After [`FAILURES_MAX`]
     /// failures in a row, drops the next part of that cleanup.
-    pub(super) fn count_sweep_failure(
+    pub(crate) fn count_sweep_failure(
         &self,
         py: Python<'_>,
         session_ends: &SessionEnds,

@@ -5,8 +5,8 @@
 //! Version 1 has no store. So its directory has the names of all hosted objects, it has no quotas,
 //! and a checkpoint only makes the worker reload its objects. `old_state` has its format.
 
-pub(super) mod object_rules;
-pub(super) mod old_records;
+pub(crate) mod object_rules;
+pub(crate) mod old_records;
 mod old_state;
 
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{Arguments, SizeLimit, Value};
 use concoord_protocol::version::Version;
 
-pub(super) use self::old_state::OldState;
-use super::applying::{RESULT_LIMIT, outcome_of};
-use super::directory::ObjectId;
-use super::state::State;
+pub(crate) use self::old_state::OldState;
 use crate::classes::Classes;
+use crate::machine::applying::{RESULT_LIMIT, outcome_of};
+use crate::machine::directory::ObjectId;
+use crate::machine::state::State;
 
 impl State {
     /// Whether the cluster has left version 1.
@@ -30,19 +30,19 @@ impl State {
     }
 
     /// Whether objects publish events.
-    pub(super) fn has_events(&self) -> bool {
+    pub(crate) fn has_events(&self) -> bool {
         self.has_store()
     }
 
     /// Whether acts are recorded. Workers of version 1 take no notes, so they can't keep secrets out.
-    pub(super) fn has_history(&self) -> bool {
+    pub(crate) fn has_history(&self) -> bool {
         self.has_store()
     }
 }
 
 /// Adapts the state of a new cluster to the cluster's version. The initial state suits both the old and
 /// the new versions.
-pub(super) fn fit_founded(state: &mut State, classes: &Classes) {
+pub(crate) fn fit_founded(state: &mut State, classes: &Classes) {
     limit_embedded(state, classes);
     if state.has_store() {
         convert(state);
@@ -54,7 +54,7 @@ pub(super) fn fit_founded(state: &mut State, classes: &Classes) {
 }
 
 /// Leaves no embedded class in the catalog but the default class, since the state can't name others.
-pub(super) fn limit_embedded(state: &mut State, classes: &Classes) {
+pub(crate) fn limit_embedded(state: &mut State, classes: &Classes) {
     if !state.has_store() {
         let catalog = Arc::make_mut(&mut state.catalog);
         let default = classes.embedded().filter(|it| it.class == catalog.default_class);
@@ -65,7 +65,7 @@ pub(super) fn limit_embedded(state: &mut State, classes: &Classes) {
 /// Follows a change of the view, which had the version `before`. Returns whether a checkpoint
 /// follows: only the first one, which converts the state when the version is raised. Returns `None`
 /// if the view had version 2 or later already.
-pub(super) fn view_changed(state: &mut State, before: Version) -> Option<bool> {
+pub(crate) fn view_changed(state: &mut State, before: Version) -> Option<bool> {
     if before >= Version::V2 {
         return None;
     }
@@ -93,24 +93,24 @@ fn drop_hosted_names(state: &mut State) {
 }
 
 /// Whether the directory, and not the worker, says which hosted objects exist.
-pub(super) fn has_hosted_names(state: &State) -> bool {
+pub(crate) fn has_hosted_names(state: &State) -> bool {
     !state.has_store()
 }
 
 /// Whether the directory must keep the name of an object that has no instance in this process.
-pub(super) fn needs_name(state: &State, id: ObjectId) -> bool {
+pub(crate) fn needs_name(state: &State, id: ObjectId) -> bool {
     let is_hosted = |name: &ObjectName| state.catalog.code.has(&name.class);
     !state.has_store() && (id == ObjectId::FIRST || state.directory.name(id).is_none_or(is_hosted))
 }
 
 /// Records the name of a hosted object that gets a call. The worker creates the object, but the log
 /// decides whether there is room for its name.
-pub(super) fn add_hosted_name(state: &mut State, class: &str, name: &str) -> Result<(), Refusal> {
+pub(crate) fn add_hosted_name(state: &mut State, class: &str, name: &str) -> Result<(), Refusal> {
     if state.has_store() { Ok(()) } else { state.directory.find_or_add(class, name).map(drop) }
 }
 
 /// Answers a request to create the default object: it always exists, so the worker is not asked.
-pub(super) fn answer_creation(state: &State, id: Option<ObjectId>, call: &Call) -> Option<Outcome> {
+pub(crate) fn answer_creation(state: &State, id: Option<ObjectId>, call: &Call) -> Option<Outcome> {
     if state.has_store() || id != Some(ObjectId::FIRST) {
         return None;
     }
@@ -121,54 +121,54 @@ pub(super) fn answer_creation(state: &State, id: Option<ObjectId>, call: &Call) 
 }
 
 /// Whether the operation came with a later version. Its name is then that of an unknown method.
-pub(super) fn lacks(state: &State, operation: Operation) -> bool {
+pub(crate) fn lacks(state: &State, operation: Operation) -> bool {
     state.view.version < operation.first_version()
 }
 
 /// Whether the worker gets calls without their origins and guards. A snapshot has no room for those
 /// of deferred calls, and no token of a hosted object is valid.
-pub(super) fn sends_bare_calls(state: &State) -> bool {
+pub(crate) fn sends_bare_calls(state: &State) -> bool {
     !state.has_store()
 }
 
 /// Whether a description lacks timers, and the holders and waiters of hosted objects.
-pub(super) fn describes_no_waits(state: &State) -> bool {
+pub(crate) fn describes_no_waits(state: &State) -> bool {
     !state.has_store()
 }
 
 /// Whether an object can be watched although it sends no changes.
-pub(super) fn watches_anything(state: &State) -> bool {
+pub(crate) fn watches_anything(state: &State) -> bool {
     !state.has_store()
 }
 
 /// Whether the [mark for JSON](concoord_protocol::json_mark) is an argument like any other.
-pub(super) fn ignores_json_mark(state: &State) -> bool {
+pub(crate) fn ignores_json_mark(state: &State) -> bool {
     !state.has_store()
 }
 
-/// Whether a retry must have the [order of arguments](super::argument_order) of its first attempt.
-pub(super) fn compares_argument_order(state: &State) -> bool {
+/// Whether a retry must have the order of arguments of its first attempt.
+pub(crate) fn compares_argument_order(state: &State) -> bool {
     !state.has_store()
 }
 
 /// Returns the limit for results of calls in the log. Their error has the exact size.
-pub(super) fn logged_result_limit(version: Version) -> SizeLimit {
+pub(crate) fn logged_result_limit(version: Version) -> SizeLimit {
     if version < Version::V2 { RESULT_LIMIT.counted_up_to(usize::MAX) } else { RESULT_LIMIT }
 }
 
 /// Whether the steps continue without a gap after a replica was forced to continue alone.
-pub(super) fn reuses_lost_steps(state: &State) -> bool {
+pub(crate) fn reuses_lost_steps(state: &State) -> bool {
     !state.has_store()
 }
 
 /// Whether a checkpoint has no effect. It concerns only hosted objects, and these must not change
 /// during an upgrade.
-pub(super) fn ignores_checkpoint(state: &State) -> bool {
+pub(crate) fn ignores_checkpoint(state: &State) -> bool {
     !state.has_store() && (state.upgrade.is_some() || !state.catalog.has_worker())
 }
 
 /// Whether an upgrade is invalid since it changes more than the code of the hosted classes.
-pub(super) fn refuses_upgrade(state: &State, request: &UpgradeRequest) -> bool {
+pub(crate) fn refuses_upgrade(state: &State, request: &UpgradeRequest) -> bool {
     let changes_only_code = state.catalog.has_worker()
         && request.code.classes() == state.catalog.code.classes()
         && request.changes == ClassChanges::default()
@@ -178,6 +178,6 @@ pub(super) fn refuses_upgrade(state: &State, request: &UpgradeRequest) -> bool {
 
 /// Whether an upgrade migrates all objects as one dump from the worker. It then pauses them at
 /// once, and needs no checkpoints.
-pub(super) fn migrates_dump(state: &State) -> bool {
+pub(crate) fn migrates_dump(state: &State) -> bool {
     !state.has_store()
 }

@@ -5,13 +5,13 @@ use concoord_core::format::durable::Content;
 use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::version::Version;
 
-use super::backup_error::{BackupError, or_by_position};
+use crate::hosting::local_code::backup_error::{BackupError, or_by_position};
 use crate::hosting::worker::{MigratedProcess, export_saved_state};
 use crate::node::config::{FieldMatching, ObjectSpec};
 use crate::storage::SharedStore;
 
 /// Returns the dump of a backup after a migration.
-pub(super) async fn migrate_dump(
+pub(crate) async fn migrate_dump(
     mut dump: Bytes,
     saved: &Code,
     migration: &Migration,

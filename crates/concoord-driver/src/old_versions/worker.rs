@@ -10,14 +10,14 @@ use concoord_protocol::version::Version;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 
-use super::connection::{Connection, message};
-use super::saving::Pickled;
 use crate::base::activity::Activity;
 use crate::driver::{Entry, called};
 use crate::operations::queries;
 use crate::python::codec::{Codec, DONE, Failure, Wire};
 use crate::python::host::{Adopted, Any, EndedCall, Host, Upgrade, python_class};
 use crate::runner::unit::Reply;
+use crate::worker::connection::{Connection, message};
+use crate::worker::saving::Pickled;
 
 const WIRE: Wire = Wire(Version::V1);
 
@@ -75,7 +75,7 @@ pub(crate) struct Snapshot {
 
 /// Returns the cluster version whose rules apply to a request that writes or reads all objects as
 /// one pickle.
-pub(super) fn version_for(request: &ToWorker, current: Version) -> Version {
+pub(crate) fn version_for(request: &ToWorker, current: Version) -> Version {
     if let ToWorker::Checkpoint(_, version) | ToWorker::Migrate { version, .. } = request {
         return *version;
     }
@@ -84,7 +84,7 @@ pub(super) fn version_for(request: &ToWorker, current: Version) -> Version {
 
 /// Serves a request that writes or reads all objects as one pickle (a *dump*). If `host` is an
 /// error, the replica gets that error as the answer.
-pub(super) fn serve_dump(
+pub(crate) fn serve_dump(
     py: Python<'_>,
     host: PyResult<Version1Host>,
     connection: &mut Connection,
@@ -116,16 +116,16 @@ pub(super) fn serve_dump(
 }
 
 impl Version1Host {
-    pub(super) fn new(py: Python<'_>, host: &Host) -> PyResult<Self> {
+    pub(crate) fn new(py: Python<'_>, host: &Host) -> PyResult<Self> {
         let module = py.import("concoord._host.legacy.version1")?;
         module.call_method1("Version1Host", (host,))?.extract()
     }
 
-    pub(super) fn clone_ref(&self, py: Python<'_>) -> Self {
+    pub(crate) fn clone_ref(&self, py: Python<'_>) -> Self {
         Self(self.0.clone_ref(py))
     }
 
-    pub(super) fn apply_all(
+    pub(crate) fn apply_all(
         &self,
         py: Python<'_>,
         connection: &mut Connection,
@@ -139,7 +139,7 @@ impl Version1Host {
         connection.answer_all(py, activity, calls, apply, || self.wake_at(py))
     }
 
-    pub(super) fn read_all(
+    pub(crate) fn read_all(
         &self,
         py: Python<'_>,
         connection: &mut Connection,

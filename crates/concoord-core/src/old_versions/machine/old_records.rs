@@ -13,7 +13,7 @@ use crate::machine::state::State;
 use crate::object::ItemChange;
 
 /// Returns the records that the objects would have in a store; `None` if there is a store.
-pub(in crate::machine) fn of(
+pub(crate) fn of(
     state: &State,
     objects: &EncodedObjects,
 ) -> Result<Option<BTreeMap<Vec<u8>, Bytes>>, RestoreError> {
