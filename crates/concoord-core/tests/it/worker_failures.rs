@@ -3,10 +3,13 @@
 use concoord_protocol::call::SessionId;
 use concoord_protocol::limits::UNFINISHED_BYTES_MAX;
 use concoord_protocol::message::{Answer, Request};
+use concoord_protocol::value::Value;
 use concoord_protocol::view::ReplicaId;
 
-use crate::sim::{SECOND, cluster, recover_and_check};
+use crate::list::LIST;
+use crate::sim::{SECOND, check_calls, cluster, recover_and_check, seeds};
 use crate::world::World;
+use crate::world::clients::object;
 use crate::world::disk::End;
 
 const HOSTING_ERROR: &str = "its source has changed";
@@ -30,6 +33,92 @@ fn flood(world: &mut World, times: usize) {
     for _ in 0..4 {
         world.add_client(times * UNFINISHED_BYTES_MAX / world.padding / 4);
     }
+}
+
+/// A follower accepts three times the backlog of a leader. The leader does not wait for that follower,
+/// and a repair frees the follower's memory.
+#[test]
+fn stalled_worker_costs_bounded_memory_on_its_replica_only() {
+    let mut world = hosted(3, 3);
+    world.padding = 400_000;
+    let stalled = world.follower();
+    let before = world.id(stalled);
+    world.pause_worker(stalled, true);
+    world.add_client(4 * UNFINISHED_BYTES_MAX / world.padding);
+    let mut largest = [0; 3];
+    world.run_until(300 * SECOND, |world| {
+        for (node, bytes) in largest.iter_mut().enumerate() {
+            *bytes = world.backlog_bytes(node).max(*bytes);
+        }
+        world.are_clients_done()
+    });
+    assert!(world.are_clients_done(), "{}", world.dump());
+    for (node, bytes) in largest.into_iter().enumerate() {
+        let expected = if node == stalled {
+            UNFINISHED_BYTES_MAX..3 * UNFINISHED_BYTES_MAX + world.padding
+        } else {
+            0..UNFINISHED_BYTES_MAX / 2
+        };
+        assert!(expected.contains(&bytes), "the backlog of {node} reached {bytes} bytes");
+    }
+    world.wait_for(10 * SECOND, |world| has_taken_state(world, stalled, before));
+    assert!(world.backlog_bytes(stalled) < UNFINISHED_BYTES_MAX, "{}", world.dump());
+    world.pause_worker(stalled, false);
+    recover_and_check(&mut world);
+    assert_eq!(world.reason(stalled), "");
+}
+
+/// Without this follower, the leader and the dead member would have no quorum.
+#[test]
+fn follower_whose_workers_keep_crashing_stays_a_member_while_another_one_is_dead() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed);
+        world.hosted = true;
+        world.same_host = false;
+        cluster(&mut world, 3);
+        check_calls(&mut world);
+        let leader = world.leader();
+        let stuck = world.follower();
+        let before = world.id(stuck);
+        world.crash(3 - leader - stuck, End::Killed);
+        world.run_for(SECOND / 5);
+        // No checkpoint has these calls, so a new worker repeats them.
+        check_calls(&mut world);
+        world.break_worker(stuck);
+        world.wait_for(30 * SECOND, |world| has_taken_state(world, stuck, before));
+        check_calls(&mut world);
+    }
+}
+
+/// A follower asks to leave, but its vote is needed to remove a dead member first. Until then the
+/// follower must store all that the leader proposes, so the leader proposes no calls.
+#[test]
+fn calls_wait_while_the_vote_of_a_departing_member_is_needed() {
+    let mut world = World::new(3);
+    world.hosted = true;
+    world.same_host = false;
+    world.clients_follow_leader = true;
+    cluster(&mut world, 3);
+    let leader = world.leader();
+    let departing = world.follower();
+    let dead = 3 - leader - departing;
+    let client = world.client();
+    let append = |world: &mut World| {
+        world.submit(client, object(&LIST.class, "list"), "append", vec![Value::Int(0)])
+    };
+    world.crash(dead, End::Killed);
+    world.run_for(SECOND / 2);
+    let call = append(&mut world);
+    world.wait_for_result(call).unwrap();
+
+    world.leave(departing);
+    world.run_for(SECOND / 5);
+    let call = append(&mut world);
+    world.run_for(SECOND / 2);
+    assert!(world.role(leader, dead).is_some(), "{}", world.dump());
+    assert!(world.result(call).is_none(), "{}", world.dump());
+    world.wait_for_result(call).unwrap();
+    assert!(world.role(leader, dead).is_none(), "{}", world.dump());
 }
 
 #[test]
