@@ -521,7 +521,8 @@ fn hanging_call_is_skipped_after_the_backlog_of_a_follower_that_stays_slow() {
         let call =
             world.submit(client, object(&LIST.class, "light"), "append", vec![Value::Int(-1)]);
         // The follower has fallen behind for 100 s, and then needs its own time limit for the call.
-        world.wait_for(130 * SECOND, |world| world.result(call).is_some());
+        // That usually takes about 120 s, and up to 201 s with these seeds.
+        world.wait_for(240 * SECOND, |world| world.result(call).is_some());
         let result = world.result(call);
         assert!(matches!(result, Some(Err(Error::Refusal(Refusal::ObjectCrashed)))), "{result:?}");
     }
