@@ -480,6 +480,9 @@ def before_fork() -> None:
 def close_all() -> None:
     """Close all sessions of this process, so that the cluster releases their locks at once."""
 
+def has_address(bootstrap: str, timeout_seconds: int) -> bool:
+    """Return whether a bootstrap has an IP address, or a name whose look-up finds one in time."""
+
 def descendants_of_thread(thread: int) -> list[int]:
     """Return the ids of the processes that a thread has started, and of their descendants."""
 

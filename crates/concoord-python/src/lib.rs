@@ -51,6 +51,14 @@ mod _concoord {
         py.detach(|| concoord_os::descendants_of_thread(thread))
     }
 
+    /// Returns whether a bootstrap has an IP address, or a name whose look-up finds one in time.
+    #[pyfunction]
+    fn has_address(py: Python<'_>, bootstrap: &str, timeout_seconds: u64) -> bool {
+        let timeout = std::time::Duration::from_secs(timeout_seconds);
+        let parsed = bootstrap.parse::<concoord::Bootstrap>();
+        py.detach(|| parsed.and_then(|it| it.look_up(timeout)).is_ok())
+    }
+
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
         concoord_convert::add_to(module)?;

@@ -12,14 +12,15 @@ from concoord._base.argument_types import check_type
 from concoord._base.hosted_import import is_hosted_import
 from concoord._base.interface import module_name
 from concoord._base.old_names import keep_old_name
+from concoord._base.place import folder_in
 from concoord._client.base_proxy import BaseProxy
-from concoord._client.folder.files import FOLDER_STARTS
 from concoord._client.folder.install import install
 from concoord._client.folder.presence import opening
+from concoord._client.mistaken_addresses import check_addresses
 from concoord._client.session import DEFAULT_TIMEOUT, AsyncSession, Session, connection_arguments
 from concoord._concoord import BUILTIN_CLASSES, Client
 from concoord._values.module_classes import classes_in
-from concoord.exception import BootstrapError, FolderError
+from concoord.exception import FolderError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -67,31 +68,18 @@ def _client(
     check_type("place", place, str | os.PathLike, "a folder such as './data', or addresses")
     classes = classes_in(given)
     text = os.fspath(place)
-    is_folder = isinstance(place, os.PathLike) or text.startswith(FOLDER_STARTS)
+    folder = folder_in(place)
     if timeout is None:
-        timeout = _UNLIMITED_SECONDS if is_folder and os.isatty(0) else DEFAULT_TIMEOUT
+        timeout = _UNLIMITED_SECONDS if folder is not None and os.isatty(0) else DEFAULT_TIMEOUT
     _, seconds = connection_arguments(text, timeout)
-    if not is_folder:
-        _refuse_folder_as_address(text)
+    if folder is None:
+        check_addresses(text, has_classes=bool(classes))
         return Client.patient(text, seconds)
-    _refuse_in_hosted_code(text)
+    _refuse_in_hosted_code(folder)
     names = [name for name in map(_hosted_name, classes) if name not in BUILTIN_CLASSES]
-    with opening(Path(text).expanduser().resolve(), names, seconds) as opened:
+    with opening(Path(folder).expanduser().resolve(), names, seconds) as opened:
         install(opened, names)
     return opened.client
-
-
-def _refuse_folder_as_address(text: str) -> None:
-    addresses = text.partition("?")[0]
-    if "://" in addresses:
-        raise BootstrapError(
-            f"{addresses!r} is a URL: write addresses as 'host1:14000,host2:14000'"
-        )
-    if "/" in addresses or (addresses and os.path.isdir(addresses)):  # noqa: PTH112 - never raises
-        raise BootstrapError(
-            f"{addresses!r} looks like a folder: write './{addresses}'. For a host with that name, "
-            "add its port"
-        )
 
 
 def _refuse_in_hosted_code(folder: str) -> None:

@@ -5,62 +5,80 @@ from __future__ import annotations
 import os
 import sys
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-from concoord._client.folder.files import FOLDER_STARTS
+from concoord._base.place import folder_advice, folder_in, is_relative_path, trimmed
 from concoord._client.folder.presence import leave_all_folders, opening
 from concoord._concoord import run
 from concoord.exception import FolderError
 
+if TYPE_CHECKING:
+    from concoord._base.place import BootOption
+
+_EXIT_USAGE = 2
+_EXIT_UNREACHABLE = 5
 _EXIT_STORAGE = 10
 _TIMEOUT_SECONDS = 60
 
 
-def run_with_folder(arguments: list[str]) -> int:
-    """Run a command line. If `-b` names a data folder, keep the folder open during the command."""
-    index = _index_of_folder(arguments)
-    if index is None:
+def run_with_folder(arguments: list[str], boot: BootOption) -> int:
+    """Run a command line whose `-b` may name a data folder. Keep that folder open meanwhile."""
+    # Two commands keep their `-b`. `replica` can't join the replica of a folder. `worker` executes
+    # another program, which opens the folder itself.
+    if arguments[1].lower() in {"replica", "worker"}:
         return run(arguments, sys.executable)
-    name = arguments[index].removeprefix("--boot=")
+    folder = folder_in(boot.value)
+    if folder is None:
+        return _run_with_name(arguments, trimmed(boot.value))
+    if not _has_data(folder):
+        state = "has no data of ConCoord" if os.path.exists(_path(folder)) else "does not exist"  # noqa: PTH110 - never raises
+        _complain(f"the folder {folder!r} {state}: name a folder that `concoord.open` has created")
+        return _EXIT_USAGE
     try:
-        address = address_for(name)
+        address = address_for(boot.value)
     except FolderError as error:
-        sys.stderr.write(f"concoord: {error}\n")
+        _complain(str(error))
         return _EXIT_STORAGE
     replaced = list(arguments)
-    replaced[index] = arguments[index].removesuffix(name) + address
+    replaced[boot.index] = boot.prefix + address
     try:
         return run(replaced, sys.executable)
     finally:
         leave_all_folders()
 
 
-def address_for(name: str) -> str:
+def address_for(place: str) -> str:
     """Turn the value of `-b` into addresses.
 
     If it names a data folder, open the folder, keep it open, and return the address of its replica.
     Return any other value unchanged.
     """
-    if not _is_folder(name):
-        return name
-    with opening(Path(name).expanduser().resolve(), (), _TIMEOUT_SECONDS) as opened:
+    folder = folder_in(place)
+    if folder is None or not _has_data(folder):
+        return place
+    with opening(_path(folder).resolve(), (), _TIMEOUT_SECONDS) as opened:
         return opened.folder.address
 
 
-def _is_folder(name: str) -> bool:
-    identity = Path(name, "identity")
-    return name.startswith(FOLDER_STARTS) and os.access(identity.expanduser(), os.F_OK)
+def _run_with_name(arguments: list[str], name: str) -> int:
+    """Run a command whose `-b` lacks the `./` of a folder, and also the port of an address."""
+    if is_relative_path(name):
+        _complain(f"{name!r} is not an address. For a folder, write {'./' + name!r}")
+        return _EXIT_USAGE
+    # A host may have the same name as a folder, so the command must try the host first.
+    code = run(arguments, sys.executable)
+    if code == _EXIT_UNREACHABLE:
+        _complain(f"if {name!r} is a folder, {folder_advice(name)}")
+    return code
 
 
-def _index_of_folder(arguments: list[str]) -> int | None:
-    # Two commands keep their `-b`. `replica` can't join the replica of a folder. `worker` executes
-    # another program, which opens the folder itself.
-    if arguments[1] in {"replica", "worker"}:
-        return None
-    for index, word in enumerate(arguments):
-        if word == "--":
-            break
-        if word.startswith("--boot=") or arguments[index - 1] in {"-b", "--boot"}:
-            name = word.removeprefix("--boot=")
-            if _is_folder(name):
-                return index
-    return None
+def _path(folder: str) -> Path:
+    return Path(os.path.expanduser(folder))  # noqa: PTH111 - never raises
+
+
+def _has_data(folder: str) -> bool:
+    return os.access(_path(folder) / "identity", os.F_OK)
+
+
+def _complain(text: str) -> None:
+    sys.stderr.write(f"concoord: {text}\n")

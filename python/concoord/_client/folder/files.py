@@ -22,9 +22,6 @@ OWN_FOLDER = "concoord-open"
 `crates/concoord-server/src/storage/data_folder.rs` has the same name, and must be kept in step.
 """
 
-FOLDER_STARTS = (".", "/", "~")
-"""A string that begins with one of these characters names a folder, not replica addresses."""
-
 _DYING_SECONDS = 1
 """How long to wait for the folder's lock before concluding that another replica uses the folder.
 

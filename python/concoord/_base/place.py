@@ -1,0 +1,81 @@
+"""Parses a *place*: the first argument of `concoord.open`, or the value of a command's `-b`.
+
+A place names a data folder or the addresses of replicas. Each start of the `concoord` command
+imports this module, so the module imports little.
+"""
+
+from __future__ import annotations
+
+import os
+
+_FOLDER_STARTS = (".", "/", "~")
+
+_INVISIBLE = "\ufeff\u200b"
+"""A byte order mark and a space without width, which editors and web pages put around a text."""
+
+_BOOT_PREFIXES = ("--boot=", "-b=", "-b")
+
+
+def folder_in(place: str | os.PathLike[str]) -> str | None:
+    """Return the path of the folder that a place names, or `None` if the place has addresses.
+
+    The path is trimmed, unless a folder with the untrimmed name exists.
+    """
+    given = os.fsdecode(place)
+    text = trimmed(given)
+    if isinstance(place, str) and not text.startswith(_FOLDER_STARTS):
+        return None
+    is_exact = not text or os.path.isdir(os.path.expanduser(given))  # noqa: PTH111, PTH112 - `pathlib` loads slowly
+    return given if is_exact else text
+
+
+def trimmed(text: str) -> str:
+    """Remove blanks, line ends and one pair of quotes, as `concoord_os::unquoted` does."""
+    text = text.strip().strip(_INVISIBLE).strip()
+    is_quoted = len(text) > 1 and text[0] == text[-1] and text[0] in "\"'"
+    return text[1:-1] if is_quoted else text
+
+
+def is_bare_name(text: str) -> bool:
+    """Return whether a text is one name without a port, which could also be meant as a folder."""
+    has_letter = any(map(str.isalpha, text))
+    return has_letter and not any(sign in text for sign in ":,?/")
+
+
+def is_relative_path(text: str) -> bool:
+    """Return whether a text with a slash is a path like `data/shop`, and not a mistyped address."""
+    return "/" in text and ":" not in text.partition("/")[0]
+
+
+def folder_advice(text: str) -> str:
+    """Return the advice for a text that was read as an address, but is probably a folder."""
+    return f"write {'./' + text!r}. For a host with that name, add its port"
+
+
+class BootOption:
+    """The option `-b` in a command line."""
+
+    def __init__(self, index: int, prefix: str, value: str) -> None:
+        """Describe the argument at `index`, which consists of `prefix` and `value`."""
+        self.index = index
+        self.prefix = prefix
+        self.value = value
+
+    @classmethod
+    def find(cls, arguments: list[str]) -> BootOption | None:
+        """Return the first `-b` of a command line, in any of its spellings."""
+        for index, word in enumerate(arguments):
+            if word == "--":
+                break
+            if word in {"-b", "--boot"}:
+                has_value = index + 1 < len(arguments)
+                return cls(index + 1, "", arguments[index + 1]) if has_value else None
+            for prefix in _BOOT_PREFIXES:
+                if word.startswith(prefix):
+                    return cls(index, prefix, word.removeprefix(prefix))
+        return None
+
+    def may_be_folder(self) -> bool:
+        """Return whether the value names a folder, or may be a mistyped name of a folder."""
+        text = trimmed(self.value)
+        return folder_in(self.value) is not None or is_bare_name(text) or is_relative_path(text)
