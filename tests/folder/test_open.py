@@ -80,6 +80,40 @@ def test_script_may_have_its_own_values_and_exceptions(project: Project) -> None
     assert (done.stdout, done.stderr) == ("tea\n", "put tea\n")
 
 
+def test_spawned_process_knows_the_classes_of_the_script(project: Project) -> None:
+    source = """
+        import concoord, dataclasses, multiprocessing
+
+        @dataclasses.dataclass
+        class Item:
+            name: str
+
+        class Shelf:
+            def __init__(self):
+                self.items = []
+            def put(self, item):
+                self.items.append(item)
+                return self.items
+
+        ShelfProxy = concoord.proxy_for(Shelf)
+
+        def work(passed):
+            passed.put(Item("tea"))
+            db = concoord.open("./data", Shelf)
+            db.get(Shelf, "top").put(Item("milk"))
+            items = ShelfProxy(session=db, name="top").put(Item("salt"))
+            return [it.name for it in items if type(it) is Item]
+
+        if __name__ == "__main__":
+            db = concoord.open("./data", Shelf)
+            with multiprocessing.get_context("spawn").Pool(1) as pool:
+                print(*pool.apply(work, [db.get(Shelf, "top")]))
+    """
+    project.write("app.py", source)
+    done = project.python("app.py")
+    assert (done.stdout, done.stderr) == ("tea milk salt\n", "")
+
+
 def test_missing_guard_is_explained_and_leaves_an_empty_folder(project: Project) -> None:
     project.write("app.py", SCRIPT.replace('__name__ == "__main__"', "True"))
     assert 'put the call under `if __name__ == "__main__":`' in project.python("app.py").stderr

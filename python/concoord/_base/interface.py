@@ -19,6 +19,7 @@ from concoord._concoord import SPECIAL_METHODS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
+    from types import ModuleType
 
 INIT = "__concoordinit__"
 CREATE = "__concoordcreate__"
@@ -39,6 +40,9 @@ NEEDS = "__concoord_needs__"
 
 COMMAND = "_concoord_command"
 """The name of the parameter through which a method learns its caller. Clients do not see it."""
+
+_SPAWNED_MAIN = "__mp_main__"
+"""The name of the main script in a process that `multiprocessing` has spawned."""
 
 SOURCE_CHARS_MAX = 1_000
 """Limit for the source of a default or an annotation, in characters.
@@ -190,15 +194,27 @@ def module_name(cls: type) -> str:
 
     It differs from `cls.__module__` if the class is defined in the running program.
     """
-    return main_module() if cls.__module__ == "__main__" else cls.__module__
+    return main_module() if cls.__module__ in {"__main__", _SPAWNED_MAIN} else cls.__module__
+
+
+def imported_module(name: str) -> ModuleType | None:
+    """Return the module that replicas import by this name, if this process has imported it."""
+    return _main_script() if name == main_module() else sys.modules.get(name)
 
 
 def main_module() -> str:
-    """Return the name under which replicas import the module that is `__main__` here."""
-    main = sys.modules["__main__"]
+    """Return the name under which replicas import the main script of this process."""
+    main = _main_script()
     if main.__spec__ is not None:
         return main.__spec__.name
     return Path(getattr(main, "__file__", None) or "__main__").stem
+
+
+def _main_script() -> ModuleType:
+    # A spawned process makes the script its `__main__` only after it has run the script.
+    spawned = sys.modules.get(_SPAWNED_MAIN)
+    is_spawned = spawned is not None and spawned.__name__ == _SPAWNED_MAIN
+    return sys.modules[_SPAWNED_MAIN if is_spawned else "__main__"]
 
 
 def parse_interface(interface: tuple[str, str, list[Any]]) -> Interface:

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from concoord._base import hooks, rules
 from concoord._base.block import Placeholder
-from concoord._base.interface import main_module, module_name
+from concoord._base.interface import imported_module, module_name
 from concoord._values import (
     attrs_classes,
     common,
@@ -318,7 +318,7 @@ def find(module: str, name: str) -> type | None:
 
 
 def _find_imported(module: str, name: str) -> type | None:
-    found: Any = sys.modules.get("__main__" if module == main_module() else module)
+    found: Any = imported_module(module)
     for part in name.split("."):
         # Not `getattr`: a module's `__getattr__` may import other modules.
         found = getattr(found, "__dict__", {}).get(part)

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from concoord._base.hosted_import import hosted_import
-from concoord._base.interface import main_module
+from concoord._base.interface import imported_module
 from concoord._base.program_warnings import warn
 from concoord._client.folder.launcher import READY_MADE
 from concoord._concoord import Client
@@ -88,7 +88,7 @@ def _imported(name: str) -> object:
     module, _, cls = name.rpartition(".")
     try:
         with hosted_import():
-            found = importlib.import_module("__main__" if module == main_module() else module)
+            found = imported_module(module) or importlib.import_module(module)
     except (Exception, SystemExit):  # the upgrade reports this error later
         return None
     return getattr(found, cls, None)
