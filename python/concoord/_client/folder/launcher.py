@@ -16,7 +16,7 @@ from concoord._client.folder.locks import PrivateFile, try_lock
 from concoord.exception import FolderError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from concoord._client.folder.files import Folder
 
@@ -101,8 +101,10 @@ class Launcher:
         reason = reason.replace(_REPLICA_ADVICE, _FOLDER_ADVICE)
         raise FolderError(f"{self._folder.path} can't be opened: {reason}")
 
-    def run(self, command: Sequence[str]) -> Output:
+    def run(self, command: Sequence[str], follow: Callable[[bytes], None] | None = None) -> Output:
         """Run a `concoord` command against the folder's replica, and return its output.
+
+        `follow` gets each piece of the standard output as soon as the command has written it.
 
         The command is ended if this process dies, or if this call is interrupted.
         """
@@ -115,7 +117,7 @@ class Launcher:
                 arguments = [*command, "-b", self._folder.address]
                 self._spawn(arguments, lifeline.reader, output.writer, errors)
             output.writer.close()
-            result = _read(output.reader, until=None)
+            result = _read(output.reader, until=None, follow=follow)
             notes.seek(0)
             return Output(result.decode(), notes.read().decode(errors="replace"))
 
@@ -168,7 +170,9 @@ class _Pipe:
         self.writer.close()
 
 
-def _read(pipe: PrivateFile, until: bytes | None) -> bytes:
+def _read(
+    pipe: PrivateFile, until: bytes | None, follow: Callable[[bytes], None] | None = None
+) -> bytes:
     # Imported late, to get gevent's version, which lets other greenlets run during the wait.
     import selectors
 
@@ -181,4 +185,6 @@ def _read(pipe: PrivateFile, until: bytes | None) -> bytes:
             if not more:
                 break
             data += more
+            if follow is not None:
+                follow(more)
     return data
