@@ -608,8 +608,10 @@ impl Replica {
 /// What concerns several components.
 impl Replica {
     fn advance_upgrade(&mut self) {
-        if let Some(decision) = self.upgrades.report_or_decide(self.base.facts(), &mut self.actions)
-        {
+        let facts = self.base.facts();
+        let decision = upgrades::cancel_if_abandoned(facts, |call| self.requests.is_awaited(call))
+            .or_else(|| self.upgrades.report_or_decide(facts, &mut self.actions));
+        if let Some(decision) = decision {
             self.requests.enqueue(decision);
         }
     }

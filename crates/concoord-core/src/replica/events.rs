@@ -80,6 +80,9 @@ pub struct Config {
     pub quotas: QuotaConfig,
     /// Whether the replica returns [`Action::History`]. Otherwise it computes no records.
     pub keeps_history: bool,
+    /// Whether this replica serves a folder of `concoord.open` or `concoord dev`. Such a replica
+    /// cancels an upgrade as soon as the operator is not connected.
+    pub stays_alone: bool,
 }
 
 /// How a replica finds its cluster after [`Action::Restart`], besides its original configuration.

@@ -546,6 +546,11 @@ impl Requests {
         self.drop_reads(actions);
     }
 
+    /// Whether a client that is connected to this replica waits for the reply to that call.
+    pub(crate) fn is_awaited(&self, call: CallId) -> bool {
+        self.pending.contains(RequestKey::Call(call)) || self.parked.contains_key(&call)
+    }
+
     /// Returns the number of commands that wait to be proposed.
     pub(crate) fn queued_count(&self) -> usize {
         self.queue.len()

@@ -58,6 +58,8 @@
 //!
 //! - The leader dies: the replicas report to the next one, which decides.
 //! - The operator cancels the call, or its session ends: the state machine aborts the upgrade.
+//! - The operator of a replica that [stays alone](super::Config::stays_alone) is not connected: the
+//!   replica aborts the upgrade, and does not wait until the session expires.
 //! - The deferred steps exceed their size limit: the state machine aborts the upgrade.
 //! - A replica applies the commit before it has prepared: later steps wait for its migration. If
 //!   that fails, a repair gives the replica the migrated state of the leader.
@@ -73,6 +75,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use concoord_protocol::call::CallId;
 use concoord_protocol::code::{UpgradeError, UpgradeId};
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::view::{ReplicaId, Role};
@@ -199,6 +202,21 @@ impl Upgrades {
         actions.send(facts.serving_leader()?, report);
         None
     }
+}
+
+/// Returns the decision to abort an upgrade whose operator has gone, if this replica stays alone.
+///
+/// The operator's session outlives a kill of the operator, and also a restart of the replica. The
+/// upgrade could otherwise succeed under the next program, which may have the old files again.
+pub(crate) fn cancel_if_abandoned(
+    facts: Facts<'_>,
+    is_awaited: impl FnOnce(CallId) -> bool,
+) -> Option<Command> {
+    let upgrade = facts.machine.state().upgrade.as_ref()?;
+    // With further members, the operator might be connected to one of those.
+    let is_alone = facts.config.stays_alone && facts.view().members.len() == 1;
+    let is_abandoned = is_alone && facts.is_serving_leader() && !is_awaited(upgrade.call);
+    is_abandoned.then_some(Command::EndUpgrade(upgrade.migration.id, Err(UpgradeError::Cancelled)))
 }
 
 impl Preparation {
