@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import select
+import shlex
 import signal
 import subprocess
 import sys
@@ -57,6 +59,12 @@ class Project:
 
     def command(self, *words: str) -> subprocess.CompletedProcess[str]:
         return self._run([*CONCOORD, *words])
+
+    def follow_advice(self, message: str, command: str) -> subprocess.CompletedProcess[str]:
+        """Run the first `concoord COMMAND ...` that a message has in backquotes, in a shell."""
+        found = re.search(rf"`([^`\n]*)concoord ({command} [^`]*)`", message)
+        assert found, message
+        return self._run(["/bin/sh", "-c", f"{found[1]}{shlex.join(CONCOORD)} {found[2]}"])
 
     def output(self, program: str) -> str:
         done = self.python("-c", program)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, get_args
 
 from concoord._base import rules
 from concoord._base.argument_types import check_type
@@ -14,7 +14,7 @@ from concoord._base.interface import module_name
 from concoord._base.old_names import keep_old_name
 from concoord._base.place import folder_in
 from concoord._client.base_proxy import BaseProxy
-from concoord._client.folder.install import install
+from concoord._client.folder.install import UpgradePolicy, install
 from concoord._client.folder.presence import opening
 from concoord._client.mistaken_addresses import check_addresses
 from concoord._client.session import DEFAULT_TIMEOUT, AsyncSession, Session, connection_arguments
@@ -32,7 +32,11 @@ _UNLIMITED_SECONDS = 1e9
 
 
 def open(  # noqa: A001 - as in `gzip` and `shelve`
-    place: str | os.PathLike[str], /, *classes: type | ModuleType, timeout: Duration | None = None
+    place: str | os.PathLike[str],
+    /,
+    *classes: type | ModuleType,
+    timeout: Duration | None = None,
+    upgrade: UpgradePolicy = "alone",
 ) -> Session:
     """Return a session with a data folder, or with the replicas at some addresses.
 
@@ -41,31 +45,45 @@ def open(  # noqa: A001 - as in `gzip` and `shelve`
     `place` is a folder if it is a `Path`, or a string that begins with `.`, `/` or `~`. The folder
     is created if necessary. It hosts the given classes, the classes of the given modules, and the
     ready-made classes. Programs that open the same folder share one replica, which exits after the
-    last program has closed the folder. If no other program has the folder open, changed code is
-    installed, as by `concoord upgrade`.
+    last program has closed the folder.
+
+    `upgrade` says when changed files are installed in a folder, as by `concoord upgrade`:
+
+    - `"alone"`: only if no other program has the folder open;
+    - `"always"`: also beside other programs, as the reloaders of web servers need;
+    - `"never"`: the folder keeps its code.
 
     If `place` has addresses, no code is installed, and the session connects at its first call.
 
     `timeout` limits each call. The default is 60 seconds. If a program opens a folder and runs in a
     terminal, the default is no limit, since a call may wait at a breakpoint.
     """
-    return Session._of(_client(place, classes, timeout))  # noqa: SLF001 - private to users, not to this package
+    return Session._of(_client(place, classes, timeout, upgrade))  # noqa: SLF001 - private to users, not to this package
 
 
 def open_for_asyncio(
-    place: str | os.PathLike[str], /, *classes: type | ModuleType, timeout: Duration | None = None
+    place: str | os.PathLike[str],
+    /,
+    *classes: type | ModuleType,
+    timeout: Duration | None = None,
+    upgrade: UpgradePolicy = "alone",
 ) -> AsyncSession:
     """Do what `concoord.open` does, but return a session for asyncio.
 
     This is no coroutine: it blocks the event loop until a folder is open.
     """
-    return AsyncSession._of(_client(place, classes, timeout))  # noqa: SLF001 - private to users, not to this package
+    return AsyncSession._of(_client(place, classes, timeout, upgrade))  # noqa: SLF001 - private to users, not to this package
 
 
 def _client(
-    place: str | os.PathLike[str], given: Sequence[type | ModuleType], timeout: Duration | None
+    place: str | os.PathLike[str],
+    given: Sequence[type | ModuleType],
+    timeout: Duration | None,
+    upgrade: UpgradePolicy,
 ) -> Client:
     check_type("place", place, str | os.PathLike, "a folder such as './data', or addresses")
+    if upgrade not in get_args(UpgradePolicy):
+        raise ValueError(f"upgrade must be 'alone', 'always' or 'never', not {upgrade!r:.80}")
     classes = classes_in(given)
     text = os.fspath(place)
     folder = folder_in(place)
@@ -78,7 +96,7 @@ def _client(
     _refuse_in_hosted_code(folder)
     names = [name for name in map(_hosted_name, classes) if name not in BUILTIN_CLASSES]
     with opening(Path(folder).expanduser().resolve(), names, seconds) as opened:
-        install(opened, names)
+        install(opened, names, upgrade)
     return opened.client
 
 

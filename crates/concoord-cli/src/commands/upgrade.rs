@@ -6,12 +6,13 @@ mod former_names;
 pub(crate) mod new_code;
 mod plan;
 mod progress;
+mod report;
 mod rollback;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use concoord::{CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
@@ -31,17 +32,21 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 pub(crate) use self::new_code::CLASS_PART;
 use self::plan::{Cluster, Plan, Wanted};
 use self::progress::Progress;
+use self::report::Report;
 use crate::class_modules;
 use crate::cluster_classes;
 use crate::exit::{EXIT_CODES, Exit, Failure};
 use crate::options::cluster::{ClusterOptions, with_address};
 use crate::options::parse::{addresses, package_rule, seconds};
-use crate::output::{note, say_result};
+use crate::output::note;
 use crate::python;
 use crate::text::disk_status;
 
 /// How long the cluster may take to answer, except to the upgrade itself.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Set by Ctrl-C, also if that comes between a rehearsal and the upgrade.
+static IS_INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXIT_CODES, group = clap::ArgGroup::new("removal").args(["remove", "rollback"]))]
@@ -99,12 +104,24 @@ pub(crate) struct Options {
     /// Print JSON
     #[arg(long)]
     json: bool,
+
+    /// Print each warning and the outcome as a line of JSON; for `concoord.open`
+    #[arg(long, hide = true, conflicts_with_all = ["json", "dry_run", "rehearse"])]
+    events: bool,
 }
 
 impl Options {
     fn wanted<'a>(&'a self, classes: &'a [String]) -> Wanted<'a> {
         let Self { rename, remove, delete_objects, .. } = self;
         Wanted { classes, rename, remove, delete_objects: *delete_objects }
+    }
+
+    const fn report(&self) -> Report {
+        match (self.events, self.json) {
+            (true, _) => Report::Events,
+            (false, true) => Report::JsonResult,
+            (false, false) => Report::Text,
+        }
     }
 
     const fn direction(&self) -> Direction {
@@ -123,6 +140,10 @@ fn old_and_new(text: &str) -> Result<(String, String), &'static str> {
 }
 
 pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), Failure> {
+    options.report().during(|| plan_and_carry_out(options, installed.as_deref()))
+}
+
+fn plan_and_carry_out(options: &Options, installed: Option<&Path>) -> Result<(), Failure> {
     let client_options = ClientOptions { timeout: ANSWER_TIMEOUT, ..ClientOptions::default() };
     let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
     let code = cluster_classes::code(&client)?;
@@ -136,7 +157,7 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
             "--rehearse and --rollback need release 2.2 on all replicas: see `concoord members`";
         return Err(Failure::new(Exit::Refused, text));
     }
-    let python = python::choose(options.python.as_deref(), installed.as_deref());
+    let python = python::choose(options.python.as_deref(), installed);
     let (plan, new) = if options.rollback {
         rollback::plan(&client, &cluster, options.delete_objects)?
     } else {
@@ -149,7 +170,7 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
         && !plan.named.is_empty()
         && !options.rollback
     {
-        check_jobs(&python, &boot, &new.classes(), &options.tasks);
+        check_jobs(options, &python, &new.classes());
     } else if options.rollback && new.has(new_code::JOBS) {
         note("Note: a rollback does not check the stored jobs.");
     }
@@ -197,7 +218,7 @@ fn carry_out(
         "removed": plan.changes.removed,
     });
     if let Some((reason, fields)) = refusal.zip(result.as_object_mut()) {
-        note(format!("Warning: this would be refused: {reason}"));
+        options.report().warning(&format!("this would be refused: {reason}"));
         fields.insert("refusal".into(), reason.into());
     }
     let text = match (requests.is_empty(), options.dry_run) {
@@ -230,7 +251,7 @@ fn carry_out(
             }
         }
     };
-    say_result(options.json, &result, &text);
+    options.report().result(&result, &text);
     Ok(())
 }
 
@@ -268,8 +289,8 @@ fn plan_from_files(
     }
     let old = &cluster.code;
     let rule = package_rule_after(options.packages, &plan, old, is_version_1)?;
-    let mut new = new_code::for_plan(&plan, old, python)?;
-    new_code::warn_of_new_writes(&plan, old, &new);
+    let mut new = new_code::for_plan(&plan, old, python, options.report())?;
+    new_code::warn_of_new_writes(&plan, old, &new, options.report());
     new.fingerprint = new.fingerprint.with_rule(rule);
     if is_version_1 {
         new.fingerprint = new.fingerprint.without_unrecorded();
@@ -306,7 +327,7 @@ fn look_ahead(
             Ok(_) => Ok(None),
             Err(Failure { exit: Exit::Refused, message }) => Ok(Some(message)),
             Err(Failure { message, .. }) => {
-                note(format!("Warning: the rehearsal has not ended: {message}"));
+                options.report().warning(&format!("the rehearsal has not ended: {message}"));
                 Ok(None)
             }
         };
@@ -314,7 +335,7 @@ fn look_ahead(
     if let Some(folder) = &options.backups
         && may_migrate(client, options, first)?
     {
-        backups::save(folder, &options.cluster)?;
+        backups::save(folder, &options.cluster, options.report())?;
     }
     Ok(None)
 }
@@ -363,19 +384,35 @@ fn perform(
     let copy_limit = limits.min_by_key(|(bytes, _)| *bytes);
     first.options = UpgradeOptions { is_rehearsal, direction: options.direction(), copy_limit };
     note(notice);
-    let (progress, started) = (Progress { boot, view, code: first.code.digest() }, Instant::now());
-    progress.show_during(|| requests.iter().try_for_each(|request| upgrade(client, request)))?;
+    let progress = Progress { boot, view, code: first.code.digest() };
+    let show = |line: &str| {
+        // The events have no notice that would tell the two migrations apart.
+        let label = if options.events && is_rehearsal { "Rehearsal: " } else { "" };
+        options.report().progress(&format!("{label}{line}"));
+    };
+    let started = Instant::now();
+    progress.show_during(show, || requests.iter().try_for_each(|it| upgrade(client, it)))?;
     let taken = started.elapsed();
     let status = progress.of_members().next();
     Ok((taken, status))
 }
 
 /// Warns of the stored jobs that don't fit the local files.
-fn check_jobs(python: &Path, boot: &str, classes: &[String], tasks: &[String]) {
+fn check_jobs(options: &Options, python: &Path, classes: &[String]) {
     let mut command = Command::new(python);
     command.args(python_process::arguments("concoord._tools.check_jobs"));
-    if let Err(error) = python::run(command.args([boot, &classes.join(" ")]).args(tasks)) {
-        note(format!("Warning: the stored jobs were not checked: {error}"));
+    command.args([options.cluster.bootstrap(), classes.join(" ")]).args(&options.tasks);
+    let checked = if options.events {
+        command.output().map(|output| {
+            let lines = String::from_utf8_lossy(&output.stderr);
+            let warnings = lines.lines().filter_map(|line| line.strip_prefix("Warning: "));
+            warnings.for_each(|warning| options.report().warning(warning));
+        })
+    } else {
+        python::run(&mut command).map(drop)
+    };
+    if let Err(error) = checked {
+        options.report().warning(&format!("the stored jobs were not checked: {error}"));
     }
 }
 
@@ -489,9 +526,12 @@ fn versions<'a>(name: &str, old: &'a Code, new: &'a Code) -> Option<(&'a str, &'
 
 /// Requests the upgrade and waits for its end. Ctrl-C cancels it.
 fn upgrade(client: &Client, request: &UpgradeRequest) -> Result<(), Failure> {
-    let interrupted = Arc::new(AtomicBool::new(false));
+    if IS_INTERRUPTED.load(Ordering::Relaxed) {
+        return Err(Failure::new(Exit::Refused, "the command was interrupted before the upgrade"));
+    }
     for signal in [SIGINT, SIGTERM] {
-        signal_hook::flag::register(signal, Arc::clone(&interrupted)).map_err(Failure::failed)?;
+        signal_hook::flag::register(signal, Arc::clone(&IS_INTERRUPTED))
+            .map_err(Failure::failed)?;
     }
     let result = client.call_as(
         &CallOptions::default(),
@@ -499,7 +539,7 @@ fn upgrade(client: &Client, request: &UpgradeRequest) -> Result<(), Failure> {
         &request.to_arguments(),
         // The migration in the background takes as long as it needs.
         Duration::MAX,
-        &mut || interrupted.load(Ordering::Relaxed),
+        &mut || IS_INTERRUPTED.load(Ordering::Relaxed),
     );
     let Err(error) = result else { return Ok(()) };
     if let Error::Raised(exception) = &error

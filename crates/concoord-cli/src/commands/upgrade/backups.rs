@@ -5,12 +5,12 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use super::report::Report;
 use crate::backup::backup_io::BackupOutput;
 use crate::backup::transfer::not_written;
 use crate::commands::snapshot::write_backup;
 use crate::exit::Failure;
 use crate::options::cluster::ClusterOptions;
-use crate::output::note;
 
 const PREFIX: &str = "backup-";
 const KEPT: usize = 3;
@@ -20,7 +20,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// Saves a backup of the cluster in `folder` as `backup-N`, with the next free number. Then deletes
 /// the oldest backups, so that [`KEPT`] remain.
-pub(super) fn save(folder: &Path, cluster: &ClusterOptions) -> Result<(), Failure> {
+pub(super) fn save(folder: &Path, cluster: &ClusterOptions, report: Report) -> Result<(), Failure> {
     let unusable = |error| not_written(folder, &error);
     fs::create_dir_all(folder).map_err(unusable)?;
     let names = fs::read_dir(folder).map_err(unusable)?.flatten().map(|it| it.file_name());
@@ -31,7 +31,7 @@ pub(super) fn save(folder: &Path, cluster: &ClusterOptions) -> Result<(), Failur
     let file = file_of(numbers.last().map_or(1, |last| last.saturating_add(1)));
     let output = BackupOutput::open(&file).map_err(|error| not_written(&file, &error))?;
     write_backup(output, &file, cluster, SILENCE_MAX)?;
-    note(format!("The data before the migration is in {}.", file.display()));
+    report.backup(&file);
     for old in numbers.into_iter().rev().skip(KEPT - 1) {
         fs::remove_file(file_of(old)).map_err(unusable)?;
     }

@@ -10,6 +10,7 @@ use concoord_server::node::config::WorkerSpec;
 
 use super::former_names;
 use super::plan::Plan;
+use super::report::Report;
 use crate::commands::check;
 use crate::exit::{Exit, Failure};
 use crate::output::note;
@@ -36,14 +37,14 @@ enum Missing {
 }
 
 /// Names the methods that are no longer read-only.
-pub(super) fn warn_of_new_writes(plan: &Plan, old: &Code, new: &Code) {
+pub(super) fn warn_of_new_writes(plan: &Plan, old: &Code, new: &Code, report: Report) {
     for before in &old.interfaces {
         let class = plan.changes.renamed.get(&before.class).unwrap_or(&before.class);
         let Some(after) = new.interfaces.iter().find(|it| it.class == *class) else { continue };
         for method in &after.methods {
             if before.is_read_only(&method.name) && !method.read_only {
-                note(format!(
-                    "Warning: {class}.{} is no longer read-only. Tokens that may only read lose it when \
+                report.warning(&format!(
+                    "{class}.{} is no longer read-only. Tokens that may only read lose it when \
                      the upgrade begins. Calls that are waiting then may still run the new code.",
                     method.name
                 ));
@@ -53,7 +54,12 @@ pub(super) fn warn_of_new_writes(plan: &Plan, old: &Code, new: &Code) {
 }
 
 /// Returns the code for the hosted classes of the plan. It needs Python only if they may change.
-pub(super) fn for_plan(plan: &Plan, old: &Code, python: &Path) -> Result<Code, Failure> {
+pub(super) fn for_plan(
+    plan: &Plan,
+    old: &Code,
+    python: &Path,
+    report: Report,
+) -> Result<Code, Failure> {
     let keeps_names = plan.renamed_values.is_empty() && plan.given_up.is_empty();
     if plan.named.is_empty() && plan.hosted == old.classes() && keeps_names {
         return Ok(old.clone());
@@ -69,7 +75,7 @@ pub(super) fn for_plan(plan: &Plan, old: &Code, python: &Path) -> Result<Code, F
         let (code, warnings) = local_code(&spec)?;
         let findings = runtime()?.block_on(check::warnings(python, classes));
         for warning in warnings.iter().chain(&findings) {
-            note(format!("Warning: {warning}"));
+            report.warning(warning);
         }
         // Another version of `Jobs` converts the stored queues, and no rollback undoes that.
         if old.has(JOBS) && code.has(JOBS) && !plan.named.iter().any(|it| it == JOBS) {

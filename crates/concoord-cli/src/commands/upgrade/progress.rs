@@ -11,7 +11,7 @@ use concoord_protocol::view::View;
 use super::plan::Plan;
 use crate::commands::top;
 use crate::options::cluster::with_address;
-use crate::output::{grouped, note};
+use crate::output::grouped;
 
 /// The time between two lines grows, up to the maximum.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -26,8 +26,12 @@ pub(super) struct Progress<'a> {
 }
 
 impl Progress<'_> {
-    /// Prints the progress of the slowest member until `upgrade` returns.
-    pub(super) fn show_during<T>(&self, upgrade: impl FnOnce() -> T) -> T {
+    /// Passes the progress of the slowest member to `show`, until `upgrade` returns.
+    pub(super) fn show_during<T>(
+        &self,
+        show: impl Fn(&str) + Send,
+        upgrade: impl FnOnce() -> T,
+    ) -> T {
         thread::scope(|scope| {
             let (_running, ended) = mpsc::channel::<()>();
             scope.spawn(move || {
@@ -40,7 +44,7 @@ impl Progress<'_> {
                     if let Some((done @ 1.., total)) =
                         counts.max_by_key(|(done, total)| total - done)
                     {
-                        note(line(done, total, start.elapsed()));
+                        show(&line(done, total, start.elapsed()));
                     }
                 }
             });
