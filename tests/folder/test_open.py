@@ -332,11 +332,11 @@ def test_class_that_has_moved_keeps_its_objects(project: Project) -> None:
     assert "lacks the objects of carts.Basket" in done.stderr
 
 
-def test_class_is_removed_only_by_the_command(project: Project) -> None:
+def test_command_removes_a_missing_class_only_if_told_to(project: Project) -> None:
     project.write("shop.py", SHOP + "class Till: ...")
     project.output(OPEN + "cart.add(1)")
     project.write("shop.py", SHOP)
-    assert "--remove shop.Till" in project.error(OPEN)
+    assert "--remove shop.Till" in project.command("upgrade", "-b", "./data", "shop").stderr
     removed = project.command("upgrade", "-b", "./data", "shop", "--remove", "shop.Till")
     assert removed.returncode == 0, removed.stderr
     assert project.replica() is None

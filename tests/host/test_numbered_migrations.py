@@ -115,6 +115,40 @@ def test_rollback_keeps_the_numbers_of_the_objects(wiki):
     assert [wiki.state(it)["log"] for it in ("old", "between")] == [[1, 2], [2]]
 
 
+def test_migration_that_has_run_is_remembered_through_a_rollback(wiki):
+    other = numbered(5, "self.count += 1")
+    wiki.upgrade(numbered(5))
+    wiki.outcome("upgrade", "--rollback", "--force")
+    wiki.kill(0)
+    wiki.serve([0])
+    wiki.upgrade("\n    # an edit")
+    assert "another body before it was rolled back" in wiki.upgrade(other, code=8)
+    assert "would be refused" in wiki.outcome("upgrade", "wiki.Page", "--dry-run")
+    assert "have had migration 5" in wiki.upgrade(numbered(3), code=8)
+    wiki.upgrade(numbered(5, "pass"), numbered(6))
+    assert wiki.state("old")["log"] == [5, 6]
+
+
+def test_number_of_a_migration_keeps_its_name_or_its_body(tmp_path):
+    def renamed(method):
+        return method.replace("to_1", "other")
+
+    edited = numbered(1, "self.log.clear()")
+    reformatted = numbered(1, '"A docstring."; self.log.append( 1 )  # a comment')
+    with Wiki(tmp_path, DURABLE, size=1) as wiki:
+        # The first code of a cluster has no notes, so its migrations are read from its source.
+        wiki.write(numbered(1))
+        wiki.serve([0], "-o", "wiki.Page")
+        assert "have run to_1 under that number" in wiki.upgrade(renamed(edited), code=8)
+        assert "Warning" not in wiki.upgrade(renamed(reformatted))
+        assert "its new text will not run" in wiki.upgrade(renamed(edited))
+        assert "Warning" not in wiki.upgrade(renamed(edited), "\n    # an edit")
+        source = (tmp_path / "wiki.py").read_text().replace("Page", "Sheet")
+        (tmp_path / "wiki.py").write_text(source.replace("other", "third").replace("clear", "pop"))
+        refused = wiki.outcome("upgrade", "--rename", "wiki.Page=Sheet", code=8)
+        assert "have run to_1 under that number" in refused
+
+
 def test_first_object_of_a_new_cluster_has_the_highest_number(tmp_path):
     with Wiki(tmp_path, DURABLE, size=1) as wiki:
         wiki.write(numbered(1))

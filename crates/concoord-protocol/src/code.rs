@@ -25,6 +25,10 @@ pub type Sources = BTreeMap<String, Bytes>;
 /// to the sources, from version 4 on. Each line has the form `# old.Name=new.Name`.
 pub const FORMER_NAMES: &str = "concoord/former_names.py";
 
+/// The generated file with all migrations that have run, from version 5 on. It is among the sources,
+/// but not in the fingerprint. See `concoord/_base/code_notes.py`.
+pub const RUN_MIGRATIONS: &str = "concoord/notes/run_migrations.py";
+
 /// One version of the hosted classes. It is empty in a cluster that has only built-in objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Code {
@@ -47,6 +51,13 @@ impl Code {
     #[must_use]
     pub fn has(&self, class: &str) -> bool {
         self.interfaces.iter().any(|interface| interface.class == class)
+    }
+
+    /// Returns whether a class is *absent*: the source files no longer define it, but its records
+    /// are kept. This needs version 5. See `concoord/_host/code/absent_classes.py`.
+    #[must_use]
+    pub fn is_absent(&self, class: &str) -> bool {
+        self.fingerprint.get(&format!("class {class} is absent")).is_some()
     }
 
     /// Returns the present name for each of the [`FORMER_NAMES`].
@@ -131,6 +142,17 @@ pub enum Direction {
     Rollback,
     /// It drops all new fields.
     ForcedRollback,
+    /// It does not, but it drops the stored values for which the new code has no place. This needs
+    /// version 5.
+    DroppingValues,
+}
+
+impl Direction {
+    /// Returns whether the upgrade undoes the last one.
+    #[must_use]
+    pub const fn is_rollback(self) -> bool {
+        matches!(self, Self::Rollback | Self::ForcedRollback)
+    }
 }
 
 /// What a rollback returns to.
@@ -180,8 +202,9 @@ impl ClassChanges {
         // Each class may store values of any module. Only additions are sure to change no value.
         let has_changed = changed_parts(old, new).next().is_some();
         let mut classes = old.classes();
-        classes.retain(|class| !self.removed.contains(class));
-        classes.retain(|class| has_changed || self.renamed.contains_key(class));
+        classes.retain(|class| !self.removed.contains(class) && !new.is_absent(class));
+        // The records of a class that returns may be from any earlier code.
+        classes.retain(|it| has_changed || self.renamed.contains_key(it) || old.is_absent(it));
         classes
     }
 
@@ -195,6 +218,7 @@ impl ClassChanges {
         let has_switch = changed_parts(old, new).any(is_switch);
         let mut classes = self.migrated_classes(old, new);
         classes.retain(|class| !has_switch && !self.renamed.contains_key(class));
+        classes.retain(|class| !old.is_absent(class));
         classes
     }
 }

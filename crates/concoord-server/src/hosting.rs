@@ -5,6 +5,7 @@ mod largest_objects;
 pub mod local_code;
 mod migration;
 pub(crate) mod monitor;
+pub mod next_code;
 pub mod python_process;
 pub(crate) mod record_service;
 pub(crate) mod statistics;

@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from concoord._base.interface import Interface
     from concoord._concoord import Running
     from concoord._host.code.classes import Classes, HostedClass
+    from concoord._host.code.installed import Installed
     from concoord._host.code.renames import Renames
     from concoord._host.migration.pages import MigratedPage, StoredPage, Upgrade
     from concoord.exception import UnblockingReturn
@@ -130,6 +131,7 @@ class Host:
         hosted: Classes,
         failures: deque[BaseException] | None = None,
         renames: Renames | None = None,
+        installed: Installed | None = None,
     ) -> None:
         """Create the host of these classes.
 
@@ -137,6 +139,7 @@ class Host:
         logged. `LocalObjects` uses that to raise the exception in the test.
         """
         self._renames = renames
+        self._installed = installed
         self.hosted = hosted
         self._failures = failures
         self._json_by_rule: dict[bool, JsonMethods] = {}
@@ -152,7 +155,9 @@ class Host:
         platform = platform_parts()
         separate = scope.Separate()
         with separate:
-            (first, created), code = self.hosted.load(names, sources, self._renames)
+            (first, created), code = self.hosted.load(
+                names, sources, self._renames, self._installed
+            )
         self.first = Unstored(Contents(first, separate.waits), created) if names else None
         has_default = names[:1] == [default] and not self.hosted[default].is_explicit
         self.default_class = default if has_default else None
@@ -431,7 +436,9 @@ class Host:
         """In the old worker of an upgrade: pickle a page of records for the new worker."""
         from concoord._host.migration import pages, rollback
 
-        return pages.export_page(self.hosted, page, renamed, rollback.Direction(direction))
+        classes = self.hosted.for_export(page["class_name"])
+        renamed = {old: new for old, new in renamed.items() if old in classes}
+        return pages.export_page(classes, page, renamed, rollback.Direction(direction))
 
     def describe_types(
         self, name: str, listed: bytes, renamed: dict[str, str], direction: int

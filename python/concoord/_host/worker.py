@@ -88,6 +88,7 @@ def _serve(worker: Worker) -> None:
     gc.disable()
     from concoord._base import duration, hooks, rules
     from concoord._host.code.classes import Classes
+    from concoord._host.code.installed import OPTION, Installed
     from concoord._host.code.renames import Renames
     from concoord._host.host import Host
     from concoord._host.runtime import breakpoints, determinism, logs, prints
@@ -105,10 +106,12 @@ def _serve(worker: Worker) -> None:
     rules.is_worker = True
     rules.current = rules.VERSION_1
     duration.needs_numbers = determinism.is_version_1
-    renames = Renames.parse(sys.argv[1:])
+    renames = Renames.parse([it for it in sys.argv[1:] if not it.startswith(OPTION)])
+    paths = [it.removeprefix(OPTION) for it in sys.argv[1:] if it.startswith(OPTION)]
+    installed = Installed.read(paths[0]) if paths else None
     # Hosted modules must see the same arguments in each worker.
     del sys.argv[1:]
-    worker.serve(Host(Classes(), renames=renames))
+    worker.serve(Host(Classes(), renames=renames, installed=installed))
 
 
 if __name__ == "__main__":

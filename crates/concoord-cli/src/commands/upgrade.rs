@@ -15,18 +15,21 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use concoord::{CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
+use concoord::{Arguments, CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
 use concoord_os::unpadded;
-use concoord_protocol::activity::MigrationStatus;
+use concoord_protocol::activity::{ClassProgress, MigrationStatus};
 use concoord_protocol::classes::{ClassChanges, Prefer, UpgradeRequest};
-use concoord_protocol::code::{Code, Direction, FORMER_NAMES, UpgradeError, UpgradeOptions};
+use concoord_protocol::code::{
+    Code, Direction, FORMER_NAMES, RUN_MIGRATIONS, UpgradeError, UpgradeOptions,
+};
 use concoord_protocol::fingerprint::RULE;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::View;
+use concoord_server::hosting::next_code::{Findings, Installed};
 use concoord_server::hosting::python_process;
-use serde_json::json;
+use serde_json::{Value as Json, json};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 pub(crate) use self::new_code::CLASS_PART;
@@ -44,6 +47,9 @@ use crate::text::disk_status;
 
 /// How long the cluster may take to answer, except to the upgrade itself.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+const NOT_INSTALLED: &str =
+    "This upgrade was not installed, so it has changed neither the code nor the objects.";
 
 /// Set by Ctrl-C, also if that comes between a rehearsal and the upgrade.
 static IS_INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
@@ -65,6 +71,15 @@ pub(crate) struct Options {
     /// Delete the objects of the removed classes
     #[arg(long, requires = "removal")]
     delete_objects: bool,
+    /// Keep the hosted classes that the local files lack, as `concoord.open` does
+    ///
+    /// A class whose file is missing runs from its stored source. Any other is removed if it has no
+    /// objects. Otherwise its objects are kept, and can't be used until the class returns.
+    #[arg(long, requires = "classes")]
+    keep_missing: bool,
+    /// Drop the stored fields and attributes that the new code lacks, if they would stop the upgrade
+    #[arg(long, requires = "classes")]
+    drop_values: bool,
     #[command(flatten)]
     cluster: ClusterOptions,
     /// Only show which classes, files and packages would change, and warn of what a rehearsal finds
@@ -76,11 +91,11 @@ pub(crate) struct Options {
     rehearse: bool,
 
     /// Before a migration, save a backup in this folder; for `concoord dev` and `concoord.open`
-    #[arg(long, hide = true, conflicts_with_all = ["dry_run", "rehearse"])]
+    #[arg(long, hide = true)]
     backups: Option<PathBuf>,
 
     /// Return to the code before the last upgrade
-    #[arg(long, conflicts_with_all = ["classes", "rename", "packages", "tasks"])]
+    #[arg(long, conflicts_with_all = ["classes", "rename", "packages", "tasks", "keep_missing", "drop_values"])]
     rollback: bool,
 
     /// Roll back even if values are lost, or a migration may have changed their meaning
@@ -126,6 +141,7 @@ impl Options {
 
     const fn direction(&self) -> Direction {
         match (self.rollback, self.force) {
+            (false, _) if self.drop_values => Direction::DroppingValues,
             (false, _) => Direction::Forward,
             (true, false) => Direction::Rollback,
             (true, true) => Direction::ForcedRollback,
@@ -150,7 +166,14 @@ fn plan_and_carry_out(options: &Options, installed: Option<&Path>) -> Result<(),
     let list = cluster_classes::list(&client, !options.remove.is_empty())?;
     let is_version_1 = list.is_none();
     let names = cluster_classes::interfaces(&client)?;
-    let cluster = Cluster { code, names, list: list.unwrap_or_default(), is_version_1 };
+    let has_notes = client.status()?.view.is_some_and(|view| view.version >= Version::V5);
+    let cluster = Cluster { code, names, list: list.unwrap_or_default(), is_version_1, has_notes };
+    // `concoord.open` always passes `--keep-missing`. Without notes, a missing class is an error.
+    if !has_notes && (options.drop_values || options.keep_missing && !options.events) {
+        let text = "--keep-missing and --drop-values need release 2.4 on all replicas: see \
+                    `concoord members`";
+        return Err(Failure::new(Exit::Refused, text));
+    }
     let (boot, old) = (options.cluster.bootstrap(), &cluster.code);
     if (options.rehearse || options.rollback) && cluster_view(&boot)?.version < Version::V3 {
         let text =
@@ -158,46 +181,83 @@ fn plan_and_carry_out(options: &Options, installed: Option<&Path>) -> Result<(),
         return Err(Failure::new(Exit::Refused, text));
     }
     let python = python::choose(options.python.as_deref(), installed);
-    let (plan, new) = if options.rollback {
-        rollback::plan(&client, &cluster, options.delete_objects)?
+    let (plan, new, findings) = if options.rollback {
+        let (plan, new) = rollback::plan(&client, &cluster, options.delete_objects)?;
+        (plan, new, Findings::default())
     } else {
-        plan_from_files(options, &cluster, &python)?
+        plan_from_files(options, &client, &cluster, &python)?
     };
-    carry_out(options, &client, &cluster, &plan, &new)?;
+    let refusal = report_findings(options, &findings, &plan, &python)?;
+    carry_out(options, &client, &cluster, (&plan, &new), refusal)?;
     // This comes last, since it needs a worker that answers, and a fix must not wait for it.
     if old.has(new_code::JOBS)
         && new.has(new_code::JOBS)
         && !plan.named.is_empty()
         && !options.rollback
     {
-        check_jobs(options, &python, &new.classes());
+        let mut classes = if options.keep_missing { plan.named } else { new.classes() };
+        classes.retain(|class| !new.is_absent(class));
+        check_jobs(options, &python, &classes);
     } else if options.rollback && new.has(new_code::JOBS) {
         note("Note: a rollback does not check the stored jobs.");
     }
     Ok(())
 }
 
-/// Tells what would change, and changes it unless this is a dry run.
+/// Prints the warnings about the new code. Fails if the code is refused, but returns the reason in
+/// a dry run.
+fn report_findings(
+    options: &Options,
+    findings: &Findings,
+    plan: &Plan,
+    python: &Path,
+) -> Result<Option<String>, Failure> {
+    let Findings { refusals, edited_migrations, warnings } = findings;
+    for warning in warnings.iter().chain(edited_migrations) {
+        options.report().warning(warning);
+    }
+    let has_conflict = !refusals.is_empty() || !edited_migrations.is_empty();
+    if let Some(folder) = &options.backups
+        && options.events
+        && has_conflict
+    {
+        let saved = backups::list(folder, &options.cluster.credentials()?.path());
+        if let Some(it) = saved.iter().find(|it| new_code::migrations_fit(plan, &it.code, python)) {
+            Report::earlier_backup(&it.file, it.time_ms);
+        }
+    }
+    if refusals.is_empty() {
+        return Ok(None);
+    }
+    let reason = format!("{}\n{NOT_INSTALLED}", refusals.join("\n"));
+    if options.dry_run { Ok(Some(reason)) } else { Err(Failure::new(Exit::Refused, reason)) }
+}
+
+/// Tells what would change, and changes it unless this is a dry run. Only a dry run may have a
+/// `refusal` already.
 fn carry_out(
     options: &Options,
     client: &Client,
     cluster: &Cluster,
-    plan: &Plan,
-    new: &Code,
+    (plan, new): (&Plan, &Code),
+    refusal: Option<String>,
 ) -> Result<(), Failure> {
     let &Cluster { code: ref old, is_version_1, .. } = cluster;
     let mut changed = Vec::from_iter(new.fingerprint.differing(&old.fingerprint));
     changed.retain(|name| !name.starts_with(CLASS_PART) && *name != FORMER_NAMES);
-    let mut refusal = check_switches(options, &changed, old, new)?;
+    let mut refusal = check_switches(options, &changed, old, new)?.or(refusal);
     let mut steps = class_changes(plan, cluster);
+    steps.extend(absences(old, new));
     steps.extend(former_names::changes(old, new));
     steps.extend(code_change(&changed, old, new));
     let mut requests = Vec::new();
     if !steps.is_empty() {
         let replaces = (!is_version_1).then(|| old.digest());
         let changes = ClassChanges { replaces, ..plan.changes.clone() };
-        requests
-            .push(UpgradeRequest { changes, ..UpgradeRequest::of(new.clone(), options.timeout) });
+        let mut request =
+            UpgradeRequest { changes, ..UpgradeRequest::of(new.clone(), options.timeout) };
+        request.options.direction = options.direction();
+        requests.push(request);
     }
     if new.interfaces.is_empty() && !new.is_empty() && !options.rehearse {
         steps.push("stop the workers".into());
@@ -205,7 +265,7 @@ fn carry_out(
     }
 
     if refusal.is_none() {
-        refusal = look_ahead(client, options, &requests)?;
+        refusal = look_ahead(client, options, old, &requests)?;
     }
 
     let (steps, classes) = (steps.join("; "), options.classes.join(" and "));
@@ -258,9 +318,10 @@ fn carry_out(
 /// Returns the changes of the classes that the command names, and the code in the local files.
 fn plan_from_files(
     options: &Options,
+    client: &Client,
     cluster: &Cluster,
     python: &Path,
-) -> Result<(Plan, Code), Failure> {
+) -> Result<(Plan, Code, Findings), Failure> {
     let is_version_1 = cluster.is_version_1;
     let mut classes = class_modules::expand(&options.classes, &cluster.names, python)?;
     // A module may still define a class that this command removes.
@@ -269,7 +330,7 @@ fn plan_from_files(
         removed.any(|it| cluster.names.resolve(it, Prefer::Nothing).is_ok_and(|it| it == class))
     };
     classes.retain(|class| options.classes.contains(class) || !is_removed(class));
-    let plan = Plan::new(&options.wanted(&classes), cluster)?;
+    let mut plan = Plan::new(&options.wanted(&classes), cluster)?;
     if plan.changes_classes() && is_version_1 {
         let text = format!(
             "this would {}, but the cluster has the version of ConCoord 2.0, whose classes are \
@@ -289,14 +350,56 @@ fn plan_from_files(
     }
     let old = &cluster.code;
     let rule = package_rule_after(options.packages, &plan, old, is_version_1)?;
-    let mut new = new_code::for_plan(&plan, old, python, options.report())?;
+    let needs_indexes = cluster.has_notes && (options.keep_missing || options.events);
+    let indexes = if needs_indexes { installed_indexes(client)? } else { None };
+    let renamed = plan.changes.renamed.clone();
+    let installed = cluster.has_notes.then_some(Installed {
+        code: old,
+        renamed: &renamed,
+        indexes: indexes.as_ref(),
+        keeps_missing: options.keep_missing,
+    });
+    let (mut new, mut findings) = new_code::for_plan(&plan, old, installed.as_ref(), python)?;
+    if options.keep_missing && remove_absent_without_objects(client, &mut plan, &new)? {
+        (new, findings) = new_code::for_plan(&plan, old, installed.as_ref(), python)?;
+    }
     new_code::warn_of_new_writes(&plan, old, &new, options.report());
     new.fingerprint = new.fingerprint.with_rule(rule);
     if is_version_1 {
         new.fingerprint = new.fingerprint.without_unrecorded();
     }
 
-    Ok((plan, new))
+    Ok((plan, new, findings))
+}
+
+/// Asks the worker for the indexes of the installed classes; `None` if it can't describe them.
+fn installed_indexes(client: &Client) -> Result<Option<Json>, Failure> {
+    // The worker may first have to repeat the calls since its last checkpoint.
+    let method = Operation::GetSchemas.method();
+    match client.call_with(method, &Arguments::default(), Duration::MAX, &mut || false) {
+        Ok(Value::Str(text)) => {
+            Ok(text.parse::<Json>().ok().and_then(|it| it.get("indexes").cloned()))
+        }
+        Ok(_) | Err(Error::Raised(_)) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Lets the plan remove each absent class of `new` that has no objects. Returns whether there is one.
+fn remove_absent_without_objects(
+    client: &Client,
+    plan: &mut Plan,
+    new: &Code,
+) -> Result<bool, Failure> {
+    if !plan.hosted.iter().any(|class| new.is_absent(class)) {
+        return Ok(false);
+    }
+    let mut empty = cluster_classes::list(client, true)?.unwrap_or_default().classes;
+    empty.retain(|class| class.objects == 0 && new.is_absent(&class.name));
+    for class in &empty {
+        plan.remove_empty(&class.name);
+    }
+    Ok(!empty.is_empty())
 }
 
 /// Fails like [`refuse_switches`], but returns the reason in a dry run.
@@ -319,6 +422,7 @@ fn check_switches(
 fn look_ahead(
     client: &Client,
     options: &Options,
+    old: &Code,
     requests: &[UpgradeRequest],
 ) -> Result<Option<String>, Failure> {
     let Some(first) = requests.first().filter(|it| !it.code.is_empty()) else { return Ok(None) };
@@ -333,21 +437,42 @@ fn look_ahead(
         };
     }
     if let Some(folder) = &options.backups
-        && may_migrate(client, options, first)?
+        && !options.rehearse
+        && may_migrate(client, options, old, first)?
     {
         backups::save(folder, &options.cluster, options.report())?;
     }
     Ok(None)
 }
 
-/// Returns false only if a rehearsal shows that no record needs a migration.
+/// Returns false only if a rehearsal shows that no record needs a migration, and that the upgrade
+/// can be undone by installing the old files.
 fn may_migrate(
     client: &Client,
     options: &Options,
+    old: &Code,
     request: &UpgradeRequest,
 ) -> Result<bool, Failure> {
-    let status = rehearse(client, options, request)?;
-    Ok(status.is_none_or(|status| status.classes.values().any(|class| class.total > 0)))
+    let status = rehearse(client, options, request).inspect_err(|failure| {
+        if options.events
+            && failure.exit == Exit::Refused
+            && fits_by_dropping(client, options, request)
+        {
+            Report::dropping_fits();
+        }
+    })?;
+    let has_new_migration =
+        request.code.sources.get(RUN_MIGRATIONS) != old.sources.get(RUN_MIGRATIONS);
+    let is_migrated =
+        |class: &ClassProgress| class.total > 0 || has_new_migration && class.reason.is_some();
+    Ok(status.is_none_or(|status| status.classes.values().any(is_migrated)))
+}
+
+/// Returns whether a rehearsal succeeds with `--drop-values`.
+fn fits_by_dropping(client: &Client, options: &Options, request: &UpgradeRequest) -> bool {
+    let mut dropping = request.clone();
+    dropping.options.direction = Direction::DroppingValues;
+    rehearse(client, options, &dropping).is_ok()
 }
 
 /// Returns what would be migrated; `None` if the cluster is too old to tell.
@@ -382,7 +507,7 @@ fn perform(
     let limits =
         disks.into_iter().filter_map(|(address, it)| Some((it.copyable?, address.clone())));
     let copy_limit = limits.min_by_key(|(bytes, _)| *bytes);
-    first.options = UpgradeOptions { is_rehearsal, direction: options.direction(), copy_limit };
+    first.options = UpgradeOptions { is_rehearsal, direction: first.options.direction, copy_limit };
     note(notice);
     let progress = Progress { boot, view, code: first.code.digest() };
     let show = |line: &str| {
@@ -485,6 +610,16 @@ fn class_changes(plan: &Plan, cluster: &Cluster) -> Vec<String> {
     added.chain(updated).chain(renamed).chain(removed).collect()
 }
 
+/// Describes each class that becomes absent, or that returns.
+fn absences(old: &Code, new: &Code) -> Vec<String> {
+    let describe = |class: String| match (old.is_absent(&class), new.is_absent(&class)) {
+        (false, true) => Some(format!("keep the objects of {class}, which the files lack")),
+        (true, false) => Some(format!("bring back {class}")),
+        (false, false) | (true, true) => None,
+    };
+    new.classes().into_iter().filter_map(describe).collect()
+}
+
 /// Returns the view of the first member in the list that answers.
 fn cluster_view(boot: &str) -> Result<View, Failure> {
     let view_of = |address| status_of(&with_address(boot, address), ANSWER_TIMEOUT).ok()?.view;
@@ -547,10 +682,10 @@ fn upgrade(client: &Client, request: &UpgradeRequest) -> Result<(), Failure> {
     {
         let state = if request.code.is_empty() && request.changes == ClassChanges::default() {
             "The classes are removed, but the workers still run: repeat the command to stop them."
-        } else if request.options.direction != Direction::Forward {
+        } else if request.options.direction.is_rollback() {
             "Nothing was rolled back. If the earlier code needs an edit, install it by an upgrade."
         } else {
-            "This upgrade was not installed, so it has changed neither the code nor the objects."
+            NOT_INSTALLED
         };
         let text = format!("{reason}\n{state}");
         return Err(Failure::new(Exit::Refused, text));

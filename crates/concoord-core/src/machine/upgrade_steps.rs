@@ -84,7 +84,10 @@ fn check_request(
     }
     let request = UpgradeRequest::from_arguments(arguments)
         .filter(|it| !version1::refuses_upgrade(state, it))
-        .filter(|it| state.view.version >= Version::V3 || it.options == UpgradeOptions::default());
+        .filter(|it| state.view.version >= Version::V3 || it.options == UpgradeOptions::default())
+        .filter(|it| {
+            state.view.version >= Version::V5 || it.options.direction != Direction::DroppingValues
+        });
     let UpgradeRequest { code, timeout, mut changes, options } =
         request.ok_or(UpgradeError::InvalidRequest)?;
     changes.renamed.retain(|old, new| catalog.resolve(old) != new);
@@ -154,7 +157,7 @@ pub(super) fn commit(
         let (code, renamed) = (Arc::clone(&at.state.catalog.code), changes.renamed.clone());
         // A repeated rollback must not bring the bad code back.
         at.state.previous_code =
-            (options.direction == Direction::Forward).then_some(PreviousCode { code, renamed });
+            (!options.direction.is_rollback()).then_some(PreviousCode { code, renamed });
     }
     at.state.catalog = Arc::new(next);
     at.emit(Effect::Upgraded(new_code, spared));

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from concoord._base.place import folder_advice, folder_in, is_relative_path, trimmed
+from concoord._client.folder.files import OWN_FOLDER
 from concoord._client.folder.presence import leave_all_folders, opening
 from concoord._concoord import run
 from concoord.exception import FolderError
@@ -41,6 +42,8 @@ def run_with_folder(arguments: list[str], boot: BootOption) -> int:
         return _EXIT_STORAGE
     replaced = list(arguments)
     replaced[boot.index] = boot.prefix + address
+    if arguments[1].lower() == "upgrade" and "--drop-values" in arguments:
+        replaced.insert(2, f"--backups={_path(folder) / OWN_FOLDER}")
     try:
         return run(replaced, sys.executable)
     finally:

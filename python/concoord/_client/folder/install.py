@@ -6,12 +6,15 @@ import contextlib
 import importlib
 import os
 import shlex
+import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
+from concoord._base import code_notes
 from concoord._base.hosted_import import hosted_import
 from concoord._base.interface import imported_module
 from concoord._base.program_warnings import warn
+from concoord._client.folder.earlier_files import note_upgrade
 from concoord._client.folder.ipython_edits import watch_files
 from concoord._client.folder.launcher import READY_MADE
 from concoord._client.folder.upgrade_command import run_upgrade, tell
@@ -22,6 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from concoord._client.folder.presence import Opening
+    from concoord._client.folder.upgrade_command import Backup
 
 UpgradePolicy = Literal["alone", "always", "never"]
 """When `concoord.open` installs changed files."""
@@ -35,6 +39,10 @@ class _StoredCode(NamedTuple):
     classes: list[str]
     sources: dict[str, bytes]
 
+    def absent_classes(self) -> list[str]:
+        """Return the classes that the code no longer defines, but whose objects are kept."""
+        return list(code_notes.read(self.sources, code_notes.ABSENT_CLASSES))
+
 
 def install(opening: Opening, classes: Sequence[str], policy: UpgradePolicy) -> None:
     """Upgrade the folder if the local source files of these classes differ from its stored code.
@@ -43,15 +51,18 @@ def install(opening: Opening, classes: Sequence[str], policy: UpgradePolicy) -> 
     add the ready-made classes that the folder lacks.
     """
     stored = _stored_code(opening)
-    differences = [name for name in (*classes, *READY_MADE) if name not in stored.classes]
+    usable = set(stored.classes).difference(stored.absent_classes())
+    differences = [name for name in (*classes, *READY_MADE) if name not in usable]
     if classes:
         local = _local_files(opening, stored)
         differences += [it for it in local if local[it].read_bytes() != stored.sources[it]]
     if differences and (policy == "always" or (policy == "alone" and not opening.is_shared)):
-        _upgrade(opening, stored, classes, differences)
-        stored = _stored_code(opening)
+        stored = _upgrade(opening, stored, classes, differences)
     elif differences:
-        _warn_of_running_code(opening, classes, differences, policy)
+        _warn_of_running_code(opening, stored, classes, differences, policy)
+    for name in stored.absent_classes():
+        if name not in classes:
+            _warn_of_absent_class(opening, name)
     if classes:
         watch_files(opening.folder.path, _local_files(opening, stored).values())
 
@@ -68,7 +79,7 @@ def _local_files(opening: Opening, stored: _StoredCode) -> dict[str, Path]:
     A file that is missing here does not count, because another program may have installed it.
     """
     roots = [*opening.launcher.module_path, _PACKAGE_ROOT, Path.cwd()]
-    found = {file: _root_of(file, roots) for file in stored.sources}
+    found = {file: _root_of(file, roots) for file in stored.sources if not code_notes.is_note(file)}
     return {file: root / file for file, root in found.items() if root is not None}
 
 
@@ -77,7 +88,11 @@ def _root_of(file: str, roots: Sequence[Path]) -> Path | None:
 
 
 def _warn_of_running_code(
-    opening: Opening, classes: Sequence[str], differences: Sequence[str], policy: UpgradePolicy
+    opening: Opening,
+    stored: _StoredCode,
+    classes: Sequence[str],
+    differences: Sequence[str],
+    policy: UpgradePolicy,
 ) -> None:
     path = opening.folder.path
     if policy == "never":
@@ -89,56 +104,98 @@ def _warn_of_running_code(
     warn(
         f"{cause}, so the folder keeps its running code, without your version of "
         f"{', '.join(differences)}. To install your version, {remedy}, or run "
-        f"`{_command_line(opening, classes or differences)}`"
+        f"`{_command_line(opening, stored, classes or differences)}`"
+    )
+
+
+def _warn_of_absent_class(opening: Opening, name: str) -> None:
+    removal = ["concoord", "upgrade", "-b", str(opening.folder.path), "--remove", name]
+    warn(
+        f"your code no longer defines {name}. {opening.folder.path} keeps its objects, but their "
+        "calls fail until you define the class again. To delete the objects, run "
+        f"`{shlex.join(removal)} --delete-objects`"
     )
 
 
 def _upgrade(
     opening: Opening, stored: _StoredCode, classes: Sequence[str], differences: Sequence[str]
-) -> None:
+) -> _StoredCode:
+    """Install the local files, and return the new stored code."""
     path = opening.folder.path
     arguments = [*classes, *READY_MADE] if classes else [*differences]
-    arguments += _moves(stored.classes, classes)
+    arguments += _options(stored, classes)
     outcome = run_upgrade(opening, arguments, f"installing {', '.join(differences)} in {path}")
     if not outcome.has_succeeded:
         reason = outcome.reason.replace(opening.folder.address, str(path))
-        raise FolderError(
-            f"the classes can't be installed in {path}: {reason}\n"
-            "If the upgrade needs options, run it yourself: "
-            f"`{_command_line(opening, classes or differences)} ...`."
-        )
+        command = _command_line(opening, stored, classes or differences)
+        if outcome.earlier_backup:
+            advice = _restore_advice(opening, outcome.earlier_backup)
+        elif outcome.fits_by_dropping:
+            advice = f"To save a backup and drop those values, run `{command} --drop-values`."
+        else:
+            advice = f"If the upgrade needs options, run it yourself: `{command} ...`."
+        raise FolderError(f"the classes can't be installed in {path}: {reason}\n{advice}")
+    installed = _stored_code(opening)
+    if returned := note_upgrade(opening.folder, stored.sources, installed.sources):
+        tell(f"{path} goes back to an earlier version of {', '.join(returned)}.")
     for warning in outcome.warnings:
         tell(f"Warning: {warning}")
+    if outcome.earlier_backup:
+        tell(_restore_advice(opening, outcome.earlier_backup))
     if outcome.backup:
         tell(f"The data before the migration is in {outcome.backup}.")
+    return installed
 
 
-def _command_line(opening: Opening, classes: Sequence[str]) -> str:
+def _restore_advice(opening: Opening, backup: Backup) -> str:
+    saved = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(backup.time_ms / 1000))
+    restore = ["concoord", "restore", backup.path, "-b", str(opening.folder.path), "--replace"]
+    return (
+        f"To return to the data from before that migration, and undo all writes since {saved}, "
+        f"close the folder and run `{shlex.join(restore)}`."
+    )
+
+
+def _command_line(opening: Opening, stored: _StoredCode, classes: Sequence[str]) -> str:
     """Return a shell command that installs these classes, if it runs in the current folder."""
     modules = [name.rpartition(".")[0].replace(".", "/") for name in classes]
     files = [it + end for it in modules for end in (".py", "/__init__.py")]
     roots = dict.fromkeys(_root_of(it, opening.launcher.module_path) for it in files)
     needed = [str(it) for it in roots if it not in {None, Path.cwd(), _PACKAGE_ROOT}]
     variable = f"PYTHONPATH={shlex.quote(os.pathsep.join(needed))} " if needed else ""
-    return variable + shlex.join(["concoord", "upgrade", "-b", str(opening.folder.path), *classes])
+    words = ["concoord", "upgrade", "-b", str(opening.folder.path), *classes]
+    if any(not it.startswith("concoord.") for it in _unnamed(stored, classes)):
+        words.append("--keep-missing")
+    return variable + shlex.join(words)
 
 
-def _moves(hosted: Sequence[str], classes: Sequence[str]) -> list[str]:
-    """Return `--rename` options for the classes that have moved to another module.
+def _options(stored: _StoredCode, classes: Sequence[str]) -> list[str]:
+    """Return the options for the hosted classes that the program does not name.
 
-    Without the option, the upgrade would treat a moved class as a new class that has no objects.
+    A class that has moved to another module needs `--rename`. Without that option, the upgrade
+    would treat the class as a new one that has no objects.
     """
     options = []
-    for new in (it for it in classes if it not in hosted):
-        for old in (it for it in hosted if it not in (*classes, *READY_MADE)):
+    keeps_missing = bool(classes)
+    for new in (it for it in classes if it not in stored.classes):
+        for old in _unnamed(stored, classes):
             if _imported(old) is _imported(new) is not None:
                 options += ["--rename", f"{old}={new}"]
-            elif old.rpartition(".")[2] == new.rpartition(".")[2]:
+            elif old.rpartition(".")[2] != new.rpartition(".")[2]:
+                continue
+            elif _imported(old) is None and old not in stored.absent_classes():
+                # The class may have moved. The upgrade then fails, and names both options.
+                keeps_missing = False
+            else:
                 warn(
                     f"{new} is installed as a new class, and lacks the objects of {old}, which "
                     "has the same name in another module"
                 )
-    return options
+    return [*options, "--keep-missing"] if keeps_missing else options
+
+
+def _unnamed(stored: _StoredCode, classes: Sequence[str]) -> list[str]:
+    return [it for it in stored.classes if it not in (*classes, *READY_MADE)]
 
 
 def _imported(name: str) -> object:

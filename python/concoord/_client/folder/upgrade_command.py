@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import json
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -16,6 +16,14 @@ if TYPE_CHECKING:
     from concoord._client.folder.presence import Opening
 
 _ATTEMPTS_MAX = 5
+
+
+class Backup(NamedTuple):
+    """A backup in the folder."""
+
+    path: str
+    time_ms: int
+    """When it was saved, in milliseconds since 1970."""
 
 
 class Outcome:
@@ -33,6 +41,10 @@ class Outcome:
         self.warnings: list[str] = []
         self.backup: str | None = None
         """The file with the data from before the migration."""
+        self.earlier_backup: Backup | None = None
+        """If the migrations contradict those that have run, the newest backup that they fit."""
+        self.fits_by_dropping = False
+        """Whether the failed upgrade would succeed with `--drop-values`."""
 
     def read(self, output: bytes) -> None:
         """Handle the next bytes of the command's standard output."""
@@ -51,6 +63,10 @@ class Outcome:
                 self.warnings.append(event["text"])
             case "backup":
                 self.backup = event["path"]
+            case "earlier_backup":
+                self.earlier_backup = Backup(event["path"], event["time_ms"])
+            case "dropping_fits":
+                self.fits_by_dropping = True
             case "failure":
                 self.reason = event["reason"]
                 self.is_temporary = event["is_temporary"]

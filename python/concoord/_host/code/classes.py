@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import functools
 import hashlib
@@ -10,7 +11,7 @@ import sys
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._base import rules
+from concoord._base import code_notes, rules
 from concoord._base.facets import Facet, Reach
 from concoord._base.index import indexes_of
 from concoord._base.interface import (
@@ -25,14 +26,14 @@ from concoord._base.interface import (
     wants_command,
 )
 from concoord._base.numbered_migrations import migrations_of
-from concoord._host.code import renames, signatures
+from concoord._host.code import absent_classes, renames, signatures
 from concoord._host.code.facets import Facets
 from concoord._host.code.fingerprint import fingerprint, imported_since, references
 from concoord._host.code.importer import Importer
 from concoord._host.code.index_keys import readers_of
 from concoord._host.code.lazy_imports import LazyImports
 from concoord._host.code.load import LoadError, add_current_folder, load_class
-from concoord._host.code.references import resolve
+from concoord._host.code.references import protect_parents, resolve
 from concoord._host.runtime import determinism, sorted_dict
 from concoord._host.runtime.determinism import Code
 from concoord._host.runtime.functions import without_atomic
@@ -46,6 +47,8 @@ from concoord.exception import NonDeterministicError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from concoord._host.code.absent_classes import AbsentClass
+    from concoord._host.code.installed import Installed
     from concoord._host.code.renames import Renames
 
 CHECK_READONLY = "CONCOORD_CHECK_READONLY"
@@ -112,9 +115,10 @@ class Method(NamedTuple):
 class HostedClass:
     """A class whose objects the worker hosts."""
 
-    def __init__(self, name: str, cls: type) -> None:
-        """Examine the class."""
+    def __init__(self, name: str, cls: type, absent: AbsentClass | None = None) -> None:
+        """Examine the class. If `absent` is given, `cls` is the placeholder of that class."""
         model_state.install()
+        self.absent = absent
         self.name, self.cls = name, cls
         self.interface = interface_of(cls)._replace(name=name)
         self._checks_reads = CHECK_READONLY in os.environ
@@ -148,7 +152,7 @@ class HostedClass:
         self.has_lost_hook = hasattr(cls, LOST_HOOK)
         self.lost_hook_replacement = lost_hook_replacement(cls)
         self.serializer = ObjectSerializer(self.cls, self.create_separate)
-        self.format = RecordFormat(self.serializer)
+        self.format = absent_classes.AbsentFormat(name) if absent else RecordFormat(self.serializer)
 
     def _facet(self, method: str) -> Method | None:
         """Return the `Method` for a call of an attribute or operator, or `None` to refuse it."""
@@ -181,7 +185,7 @@ class HostedClass:
 
     def check_sample(self, instance: Any) -> None:
         """Raise `LoadError` if a new object can't be stored."""
-        if not self.is_explicit:
+        if not self.is_explicit and not self.absent:
             self.serializer.check(self.name, instance)
             for reader in self.key_readers:
                 reader.check(instance)
@@ -189,9 +193,10 @@ class HostedClass:
     def create(self) -> Any:
         """Create an object in its initial state, as before the first log entry.
 
-        An explicit class gives an empty one, since its constructor may need arguments.
+        An explicit class gives an empty one, since its constructor may need arguments. So does an
+        absent class.
         """
-        if self.is_explicit:
+        if self.is_explicit or self.absent:
             cls: Any = self.cls
             return cls.__new__(cls)
         determinism.begin(0, 0)
@@ -255,22 +260,40 @@ class HostedClass:
 class Classes(dict[str, HostedClass]):
     """The classes by their names."""
 
+    _importer: Importer
+
     def load(
-        self, names: list[str], sources: dict[str, bytes] | None, asked: Renames | None = None
+        self,
+        names: list[str],
+        sources: dict[str, bytes] | None,
+        asked: Renames | None = None,
+        installed: Installed | None = None,
     ) -> tuple[Any, tuple[list[Any], dict[str, str], dict[str, bytes]]]:
         """Import the classes from `sources` or from this host, and add those that they need.
 
         Return an object of the first one, with its mappings. Also return their interfaces, the
-        fingerprint of the code, and its source files.
+        fingerprint of the code, and its source files. `installed` is the code that the files of
+        this host are to replace.
         """
         add_current_folder()
-        importer = Importer(names, sources)
+        importer = self._importer = Importer(names, sources)
         sys.meta_path.insert(0, importer)
         before, lazy = frozenset(sys.modules), LazyImports()
         determinism.begin(0, 0)
         determinism.end()
         with determinism.loading(Code.NEW if sources is None else Code.STORED):
-            objects = [self._add(it, load_class(it, is_local=sources is None)) for it in names]
+            objects = []
+            for name in names:
+                if sources is None:
+                    found_class = _local_class(name, importer, installed)
+                else:
+                    found_class = _stored_class(name, sources)
+                if isinstance(found_class, type):
+                    objects.append(self._add(name, found_class))
+                else:
+                    objects.append(
+                        self._add(name, found_class.placeholder(name, names), found_class)
+                    )
             for cls in needed_by(hosted.cls for hosted in self.values()):
                 # Later workers import the class by this name, so check that they will be able to.
                 name = f"{module_name(cls)}.{cls.__qualname__}"
@@ -293,15 +316,44 @@ class Classes(dict[str, HostedClass]):
         if asked is not None and sources is None:
             asked.write(importer.sources, [hosted.cls for hosted in classes])
         renames.install(importer.sources)
-        code = fingerprint(modules, importer.sources)
+        if installed is not None and sources is None:
+            self._write_notes(installed, importer.sources)
+        compared = {
+            file: it for file, it in importer.sources.items() if not code_notes.is_note(file)
+        }
+        code = fingerprint(modules, compared)
+        # `Code::is_absent` in `concoord-protocol` reads these entries.
+        code.update((f"class {it.name} is absent", "kept") for it in classes if it.absent)
         code.update((f"class {hosted.interface.name}", "hosted") for hosted in classes[1:])
         interfaces = [hosted.interface for hosted in classes]
         return next(iter(objects), (None, [])), (interfaces, code, importer.sources)
 
     def resolve_references(self) -> None:
         """Raise `LoadError` unless the references of all indexes fit these classes."""
-        readers = {name: hosted.key_readers for name, hosted in self.items()}
+        readers = {name: hosted.key_readers for name, hosted in self.items() if not hosted.absent}
         resolve({name: hosted.cls for name, hosted in self.items()}, readers)
+        of_absent = [it for hosted in self.values() if hosted.absent for it in hosted.key_readers]
+        protect_parents(of_absent, readers)
+
+    def for_export(self, name: str) -> Classes:
+        """Return the classes with which the records of a class can be loaded for an upgrade.
+
+        For an absent class, this replaces the imported modules by those that the class last had. So
+        only the forked process of an export may call it.
+        """
+        absent = self[name].absent
+        if absent is None:
+            return self
+        self._importer.uninstall()
+        sources = absent.sources()
+        sys.meta_path.insert(0, Importer([name], sources))
+        before = frozenset(sys.modules)
+        with determinism.Apart(), Separate(), determinism.loading(Code.STORED):
+            hosted = HostedClass(name, load_class(name, is_local=False))
+        modules = imported_since(before).values()
+        sentinels.find_in(it for it in modules if getattr(it.__loader__, "path", None) in sources)
+        renames.install(sources)
+        return Classes({name: hosted})
 
     def modules(self) -> set[ModuleType]:
         """Return the modules of the classes and their bases, unless they are Python's or ours."""
@@ -326,8 +378,26 @@ class Classes(dict[str, HostedClass]):
         """Describe the methods whose results can't be sent. Release 2.0 hosted such classes."""
         return [str(fault) for hosted in self.values() for fault in signatures.faults(hosted.cls)]
 
-    def _add(self, name: str, cls: type) -> Any:
-        hosted = HostedClass(name, cls)
+    def _write_notes(self, installed: Installed, sources: dict[str, bytes]) -> None:
+        """Compare these classes with the installed ones, and add the notes to their `sources`."""
+        # Only the worker of an upgrade command needs this module.
+        from concoord._host.code import known_migrations
+
+        absent_classes.store(sources, {name: it.absent for name, it in self.items() if it.absent})
+        classes = {name: None if it.absent else it.cls for name, it in self.items()}
+        conflicts = known_migrations.carry_over(installed, classes, sources)
+        warnings = []
+        for name, hosted in self.items():
+            warnings += installed.dropped_constraints(name, hosted.key_readers)
+        findings = {
+            "refusals": conflicts.refusals,
+            "edited_migrations": conflicts.edits,
+            "warnings": warnings,
+        }
+        code_notes.write(sources, code_notes.FINDINGS, findings)
+
+    def _add(self, name: str, cls: type, absent: AbsentClass | None = None) -> Any:
+        hosted = HostedClass(name, cls, absent)
         try:
             with sorted_dict.collecting() as created:
                 instance = hosted.create_separate() if self else hosted.create()
@@ -338,6 +408,34 @@ class Classes(dict[str, HostedClass]):
             hosted.check_sample(instance)
         self[name] = hosted
         return instance, created
+
+
+def _local_class(name: str, importer: Importer, installed: Installed | None) -> type | AbsentClass:
+    """Import a class from the files of this host. Describe it if it is gone, and may be kept."""
+    if installed is None or not absent_classes.may_be_missing(installed, name):
+        return load_class(name)
+    module = name.rpartition(".")[0]
+    try:
+        with importer.borrowing(module, installed.sources):
+            return load_class(name)
+    except LoadError:
+        lacks_class = getattr(sys.modules.get(module), "__file__", None) is not None
+        # A stored module may import something that the local files no longer have.
+        if not lacks_class and not importer.is_borrowed(module):
+            raise
+    return absent_classes.describe(installed, name)
+
+
+def _stored_class(name: str, sources: dict[str, bytes]) -> type | AbsentClass:
+    """Import a class from the cluster's files, or return its description if it is absent."""
+    absent = absent_classes.stored_in(sources).get(name)
+    if absent is None:
+        return load_class(name, is_local=False)
+    # The worker that collected the files has tried this import, too. The fingerprints match only if
+    # both workers have imported the same packages.
+    with contextlib.suppress(LoadError):
+        load_class(name, is_local=False)
+    return absent
 
 
 def _newer_feature(hosted: HostedClass) -> str | None:

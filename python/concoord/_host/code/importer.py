@@ -14,7 +14,9 @@ from __future__ import annotations
 import ast
 import contextlib
 import importlib.util
+import itertools
 import linecache
+import os
 import sys
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from pathlib import Path
@@ -39,6 +41,9 @@ class Importer:
         self.sources = sources or {}
         self._is_collecting = sources is None
         self._packages = Packages()
+        self._fallback: dict[str, bytes] = {}
+        self._borrowed: dict[str, dict[str, bytes]] = {}
+        """The collected files that this host lacks, each with the stored files that had it."""
         self._roots = {Path.cwd()}
         for name in classes:
             spec = self._find_on_host(name.partition(".")[0], None)
@@ -54,13 +59,16 @@ class Importer:
         replicated_file = self._replicated_file(on_host)
         if replicated_file and self._is_collecting:
             self._collect(*replicated_file)
+        # A switch of branches may leave the folder of a package behind, with only `__pycache__`.
+        if on_host is None or on_host.origin is None:
+            self._borrow(name, self._fallback)
         for file in _files_of(name):
             if file in self.sources:
                 return self._spec(name, file, on_host)
         # A folder without `__init__.py` is a namespace package.
         folder = name.replace(".", "/") + "/"
         if (on_host is None or replicated_file) and any(
-            file.startswith(folder) for file in self.sources
+            file.startswith(folder) for file in (*self.sources, *self._fallback)
         ):
             return ModuleSpec(name, None, is_package=True)
         if replicated_file:
@@ -68,6 +76,28 @@ class Importer:
             message = f"No module named '{name}' in the cluster's code"
             raise ModuleNotFoundError(message, name=name)
         return on_host
+
+    @contextlib.contextmanager
+    def borrowing(self, module: str, stored: dict[str, bytes]) -> Iterator[None]:
+        """If this host lacks a module, let a block import missing modules from `stored` files."""
+        paths = (Path(folder, file) for folder in sys.path for file in _files_of(module))
+        self._fallback = {} if any(map(os.path.isfile, paths)) else stored
+        try:
+            yield
+        finally:
+            self._fallback = {}
+
+    def is_borrowed(self, module: str) -> bool:
+        """Return whether a module was collected from stored files, since this host lacks it."""
+        return any(file in self._borrowed for file in _files_of(module))
+
+    def uninstall(self) -> None:
+        """Stop finding modules, and forget the user's modules that were loaded from `sources`."""
+        sys.meta_path.remove(self)
+        for name, module in list(sys.modules.items()):
+            is_stored = isinstance(getattr(module, "__loader__", None), _Loader)
+            if is_stored and not name.startswith("concoord."):
+                del sys.modules[name]
 
     def check_needed(self, class_name: str) -> None:
         """Refuse a needed class whose file later workers would look for among the sources."""
@@ -87,6 +117,8 @@ class Importer:
             for file in (it for it in files if not it.startswith("concoord/object/")):
                 for name in _imports(file, self.sources[file]):
                     self._collect_without_import(name)
+                    for module in itertools.accumulate(name.split("."), "{}.{}".format):
+                        self._borrow(module, self._borrowed.get(file, {}))
         self._is_collecting = False
         size = sum(len(file) + len(text) for file, text in self.sources.items())
         if size > SOURCE_BYTES_MAX:
@@ -131,6 +163,14 @@ class Importer:
     def _collect(self, root: Path, file: str) -> None:
         if file not in self.sources:
             self.sources[file] = (root / file).read_bytes()
+
+    def _borrow(self, module: str, stored: dict[str, bytes]) -> None:
+        files = _files_of(module)
+        if any(file in self.sources for file in files):
+            return
+        for file in filter(stored.__contains__, files):
+            self.sources[file] = stored[file]
+            self._borrowed[file] = stored
 
     def _collect_without_import(self, name: str) -> None:
         top, *rest = name.split(".")

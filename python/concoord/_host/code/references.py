@@ -36,3 +36,22 @@ def resolve(classes: Mapping[str, type], readers: Mapping[str, list[KeyReader]])
             f"the index {cascading[name]} cascades, but {refusing[name]} could refuse to remove "
             "its objects: give both the same on_remove"
         )
+
+
+def protect_parents(absent: list[KeyReader], readers: Mapping[str, list[KeyReader]]) -> None:
+    """Let the indexes of absent classes refuse the removal of their parents.
+
+    A cascade can't be refused halfway. So an index among `readers` that cascades to such a parent
+    refuses, too, as long as the class is absent.
+    """
+    protected = []
+    for reader in absent:
+        if isinstance(parent := reader.index.references, str):
+            reader.reference = Reference(parent, cascades=False)
+            protected.append(parent)
+    # The list grows during the loop.
+    for name in protected:
+        for reader in readers.get(name, ()):
+            if reader.reference and reader.reference.cascades:
+                reader.reference = reader.reference._replace(cascades=False)
+                protected.append(reader.reference.parent_class)

@@ -12,6 +12,7 @@ from types import MemberDescriptorType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._base.numbered_migrations import migrations_of
+from concoord._host.code.absent_classes import absence_error
 from concoord._host.code.index_keys import assigned_in
 from concoord._host.migration.checks import (
     MIGRATE,
@@ -55,10 +56,12 @@ class Edit:
 
     def __init__(self, earlier: Earlier, hosted: HostedClass, direction: Direction) -> None:
         """Compare the two classes. A rollback runs no migration, and adds no attribute."""
+        if hosted.absent:
+            raise MigrationError(str(absence_error(hosted.name)))
         self._earlier = earlier
         self._hosted = hosted
         self._direction = direction
-        is_forward = direction is Direction.FORWARD
+        is_forward = direction.runs_migrations
         self._migrations = hosted.migrations if is_forward else {}
         self._new_numbers = sorted(self._migrations.keys() - earlier.numbers)
         self._has_lost_last = is_forward and hosted.last_migration < max(earlier.numbers, default=0)
@@ -87,7 +90,7 @@ class Edit:
         reasons = []
         if self.irreversible:
             reasons.append(f"it has {self.irreversible}")
-        if self._direction is Direction.FORWARD and (hook := hook_of(self._hosted.cls)):
+        if self._direction.runs_migrations and (hook := hook_of(self._hosted.cls)):
             reasons.append(f"it has {hook}")
         reasons += (f"it has the new migration {it}" for it in self._new_numbers)
         if self._has_lost_last:
@@ -131,11 +134,15 @@ class Edit:
         """Give an object the attributes that the new constructor sets to a constant.
 
         Raise `MigrationError` instead if the object also has an attribute that the class no longer
-        sets. The new attribute may then be a renamed one, whose value must not be lost.
+        sets. The new attribute may then be a renamed one, whose value must not be lost. With
+        `--drop-values`, delete the old attribute.
         """
         missing = [it for it in self._added if not hasattr(instance, it)]
         left = [it for it in self._gone if it in getattr(instance, "__dict__", ())]
-        if missing and left:
+        if missing and self._direction is Direction.DROPPING_VALUES:
+            for each in left:
+                del vars(instance)[each]
+        elif missing and left:
             raise MigrationError(
                 f"existing objects of {type(instance).__name__} lack the attribute '{missing[0]}', "
                 f"and have '{left[0]}', which the class no longer sets. If that is its old name, "

@@ -41,6 +41,13 @@ class Direction(enum.Enum):
     FORWARD = 0
     ROLLBACK = 1
     FORCED_ROLLBACK = 2
+    DROPPING_VALUES = 3
+    """Forward, but fields that the new code lacks are dropped, as in a forced rollback."""
+
+    @property
+    def runs_migrations(self) -> bool:
+        """Whether objects run their migrations and get new attributes."""
+        return self in {Direction.FORWARD, Direction.DROPPING_VALUES}
 
 
 @functools.cache

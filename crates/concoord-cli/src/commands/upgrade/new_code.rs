@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use concoord_protocol::code::Code;
+use concoord_protocol::code::{Code, RUN_MIGRATIONS};
 use concoord_protocol::fingerprint::{Fingerprint, UNRECORDED};
 use concoord_server::hosting::local_code;
+use concoord_server::hosting::next_code::{self, Findings, Installed};
 use concoord_server::node::config::WorkerSpec;
+use serde_json::json;
 
 use super::former_names;
 use super::plan::Plan;
@@ -54,42 +56,41 @@ pub(super) fn warn_of_new_writes(plan: &Plan, old: &Code, new: &Code, report: Re
 }
 
 /// Returns the code for the hosted classes of the plan. It needs Python only if they may change.
+/// `installed` describes `old`, if the cluster version allows notes in the code.
 pub(super) fn for_plan(
     plan: &Plan,
     old: &Code,
+    installed: Option<&Installed<'_>>,
     python: &Path,
-    report: Report,
-) -> Result<Code, Failure> {
+) -> Result<(Code, Findings), Failure> {
     let keeps_names = plan.renamed_values.is_empty() && plan.given_up.is_empty();
     if plan.named.is_empty() && plan.hosted == old.classes() && keeps_names {
-        return Ok(old.clone());
+        return Ok((old.clone(), Findings::default()));
     }
     if plan.hosted.is_empty() {
-        return without_classes(old);
+        return Ok((without_classes(old)?, Findings::default()));
     }
-    let load = |classes: &[String]| -> Result<Code, Failure> {
+    let load = |classes: &[String], installed| -> Result<(Code, Findings), Failure> {
         let mut spec = WorkerSpec::python(&[python.into()], classes.into());
         for command in &mut spec.commands {
             command.extend(former_names::worker_arguments(plan, old));
         }
-        let (code, warnings) = local_code(&spec)?;
-        let findings = runtime()?.block_on(check::warnings(python, classes));
-        for warning in warnings.iter().chain(&findings) {
-            report.warning(warning);
-        }
+        let (code, mut findings) = collect(&spec, installed)?;
+        // With `--keep-missing`, the local files may lack the classes that are not named.
+        let checks_all = installed.is_none_or(|it: &Installed<'_>| !it.keeps_missing);
+        let mut checked = if checks_all { classes.to_vec() } else { plan.named.clone() };
+        checked.retain(|class| !code.is_absent(class));
+        findings.warnings.extend(runtime()?.block_on(check::warnings(python, &checked)));
         // Another version of `Jobs` converts the stored queues, and no rollback undoes that.
         if old.has(JOBS) && code.has(JOBS) && !plan.named.iter().any(|it| it == JOBS) {
             let others = part_of(&code, |name| !is_one_of(name, JOBS_PARTS))?;
-            return with_ready_made(
-                &others,
-                &part_of(old, |name| is_one_of(name, JOBS_PARTS))?,
-                &code.classes(),
-            );
+            let jobs = part_of(old, |name| is_one_of(name, JOBS_PARTS))?;
+            return Ok((with_ready_made(&others, &jobs, &code.classes())?, findings));
         }
-        Ok(code)
+        Ok((code, findings))
     };
-    let mut failure = match load(&plan.hosted) {
-        Ok(code) => return without_removed(code, plan),
+    let mut failure = match load(&plan.hosted, installed) {
+        Ok((code, findings)) => return Ok((without_removed(code, plan)?, findings)),
         Err(failure) => failure,
     };
     if failure.message.contains(" can't be renamed: ") {
@@ -108,10 +109,11 @@ pub(super) fn for_plan(
     {
         let kept = Vec::from_iter(old.classes().into_iter().filter(|it| !plan.named.contains(it)));
         note(format!("{class} is not here: the cluster keeps its code of {}.", kept.join(", ")));
-        return with_ready_made(old, &load(&plan.named)?, &plan.hosted);
+        let (ready_made, findings) = load(&plan.named, None)?;
+        return Ok((with_ready_made(old, &ready_made, &plan.hosted)?, findings));
     } else {
         failure.message += &format!(
-            "\nAll hosted classes change together, and the cluster has {class}. If it has a new \
+            "\nAll hosted classes change together, and {class} is one of them. If it has a new \
              name, add --rename {class}=module.Name; if it is gone, --remove {class}."
         );
         if missing == Missing::Module {
@@ -121,11 +123,41 @@ pub(super) fn for_plan(
     Err(failure)
 }
 
-/// Returns the previous code with the present ready-made classes.
+/// Returns whether the migrations in the local files agree with those that `earlier` code has run.
+pub(super) fn migrations_fit(plan: &Plan, earlier: &Code, python: &Path) -> bool {
+    let mut classes = plan.hosted.clone();
+    classes.retain(|class| plan.named.contains(class) || earlier.has(class));
+    let spec = WorkerSpec::python(&[python.into()], classes);
+    let installed = Installed {
+        code: earlier,
+        renamed: &plan.changes.renamed,
+        // The code is discarded, so an absent class needs no indexes.
+        indexes: Some(&json!({})),
+        keeps_missing: true,
+    };
+    collect(&spec, Some(&installed))
+        .is_ok_and(|(_, it)| it.refusals.is_empty() && it.edited_migrations.is_empty())
+}
+
+/// Returns the previous code with the present ready-made classes, and the present list of the
+/// migrations that have run.
 pub(super) fn for_rollback(previous: &Code, present: &Code) -> Result<Code, Failure> {
+    // The previous code describes the records of such a class as they were before its return.
+    let has_returned = |class: &String| previous.is_absent(class) && !present.is_absent(class);
+    if let Some(class) = previous.classes().into_iter().find(has_returned) {
+        let text = format!(
+            "the previous code lacks {class}, so no rollback is possible: install the earlier \
+             files with --keep-missing"
+        );
+        return Err(Failure::new(Exit::Refused, text));
+    }
     let base = if previous.is_empty() { &without_classes(present)? } else { previous };
     let ready_made = part_of(present, |name| is_one_of(name, READY_MADE_PARTS))?;
-    with_ready_made(base, &ready_made, &previous.classes())
+    let mut code = with_ready_made(base, &ready_made, &previous.classes())?;
+    if let Some(run) = present.sources.get(RUN_MIGRATIONS) {
+        code.sources.insert(RUN_MIGRATIONS.into(), run.clone());
+    }
+    Ok(code)
 }
 
 /// Returns the code of the worker that ends the parked calls of the last class.
@@ -159,6 +191,19 @@ fn without_removed(code: Code, plan: &Plan) -> Result<Code, Failure> {
 pub(crate) fn local_code(spec: &WorkerSpec) -> Result<(Code, Vec<String>), Failure> {
     runtime()?
         .block_on(local_code::inspect(spec))
+        .map_err(|error| Failure::new(Exit::Object, error))
+}
+
+fn collect(
+    spec: &WorkerSpec,
+    installed: Option<&Installed<'_>>,
+) -> Result<(Code, Findings), Failure> {
+    let Some(installed) = installed else {
+        let (code, warnings) = local_code(spec)?;
+        return Ok((code, Findings { warnings, ..Findings::default() }));
+    };
+    runtime()?
+        .block_on(next_code::inspect(spec, installed))
         .map_err(|error| Failure::new(Exit::Object, error))
 }
 

@@ -29,6 +29,10 @@ pub(super) struct Cluster {
     pub(super) names: Interfaces,
     pub(super) list: ClassList,
     pub(super) is_version_1: bool,
+    /// Whether its code may have notes, as it may from version 5 on. See [`next_code`].
+    ///
+    /// [`next_code`]: concoord_server::hosting::next_code
+    pub(super) has_notes: bool,
 }
 
 #[derive(Default)]
@@ -86,6 +90,13 @@ impl Plan {
 
     pub(super) fn changes_classes(&self) -> bool {
         !self.added.is_empty() || self.changes != ClassChanges::default()
+    }
+
+    /// Also removes a hosted class that has no objects.
+    pub(super) fn remove_empty(&mut self, class: &str) {
+        self.hosted.retain(|it| it != class);
+        self.named.retain(|it| it != class);
+        self.changes.removed.insert(class.into());
     }
 
     fn remove(&mut self, name: &str, deletes: bool, cluster: &Cluster) -> Result<(), Failure> {

@@ -43,6 +43,13 @@ enum Event {
     Backup {
         path: String,
     },
+    /// The new migrations contradict those that have run, but fit the data in this backup.
+    EarlierBackup {
+        path: String,
+        time_ms: u64,
+    },
+    /// The upgrade fails, but would succeed with `--drop-values`.
+    DroppingFits,
     /// The upgrade has failed. If `is_temporary`, the same command may succeed in a moment.
     Failure {
         reason: String,
@@ -87,6 +94,16 @@ impl Report {
     pub(super) fn backup(self, file: &Path) {
         let path = file.display().to_string();
         self.tell(&format!("The data before the migration is in {path}."), &Event::Backup { path });
+    }
+
+    /// Call this only for [`Report::Events`].
+    pub(super) fn earlier_backup(file: &Path, time_ms: u64) {
+        send(&Event::EarlierBackup { path: file.display().to_string(), time_ms });
+    }
+
+    /// Call this only for [`Report::Events`].
+    pub(super) fn dropping_fits() {
+        send(&Event::DroppingFits);
     }
 
     pub(super) fn result(self, json: &Json, text: &str) {

@@ -1,0 +1,42 @@
+"""Reads and writes the *notes* of hosted code: generated files among its stored source files.
+
+A note has facts about earlier versions of the code, such as the migrations that have run. Notes
+exist from cluster version 5 on. They change together with the code, and backups contain them. They
+are not part of the fingerprint. Each note is one comment with a JSON object.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+_FOLDER = "concoord/notes/"
+
+ABSENT_CLASSES = f"{_FOLDER}absent_classes.py"
+"""The hosted classes that the code no longer defines. See `_host/code/absent_classes.py`."""
+
+INSTALLED_MIGRATIONS = f"{_FOLDER}installed_migrations.py"
+"""The migrations that this version of the code has. See `_host/code/known_migrations.py`."""
+
+RUN_MIGRATIONS = f"{_FOLDER}run_migrations.py"
+"""All migrations that have run. A rollback keeps this note; `code.rs` has its name, too."""
+
+FINDINGS = f"{_FOLDER}findings.py"
+"""What a comparison with the installed code has found. `next_code.rs` takes this note out."""
+
+
+def is_note(file: str) -> bool:
+    """Return whether a stored file is a note."""
+    return file.startswith(_FOLDER)
+
+
+def read(sources: dict[str, bytes], note: str) -> dict[str, Any]:
+    """Return the contents of a note. They are empty if the code lacks the note."""
+    contents: dict[str, Any] = json.loads(sources.get(note, b"{}").removeprefix(b"# "))
+    return contents
+
+
+def write(sources: dict[str, bytes], note: str, contents: dict[str, Any]) -> None:
+    """Add a note to the source files, unless it would be empty."""
+    if contents:
+        sources[note] = f"# {json.dumps(contents, sort_keys=True)}\n".encode()
