@@ -222,7 +222,7 @@ class _Migration:
         self._upgrade = upgrade
         self._can_wake = classes.can_wake()
         self._sample = hosted.create_separate()
-        self._is_forward = is_forward = direction is Direction.FORWARD
+        self._is_forward = is_forward = direction.runs_migrations
         self._has_hook = is_forward and hasattr(hosted.cls, MIGRATE)
         self._item_hook = getattr(hosted.cls, MIGRATE_ITEM, None) if is_forward else None
         self._unpickler = _unpickler(definitions, direction)
