@@ -354,30 +354,3 @@ if pathlib.Path("kill").exists() and "CONCOORD_CONSOLE" in os.environ:
     project.write("kill", "")
     assert project.output(OPEN + "print(cart.add(1))") == "1"
     assert not (project.folder / "kill").exists()
-
-
-@pytest.mark.long
-def test_folder_follows_a_package_to_its_next_releases(project: Project, monkeypatch) -> None:
-    packages = project.folder / "site-packages"
-
-    def install(version: str) -> None:
-        shutil.rmtree(packages, ignore_errors=True)
-        information = packages / f"tea-{version}.dist-info"
-        information.mkdir(parents=True)
-        (information / "METADATA").write_text(f"Name: tea\nVersion: {version}\n")
-        (information / "RECORD").write_text("tea.py,,\n")
-        (packages / "tea.py").write_text("")
-
-    monkeypatch.setenv("PYTHONPATH", str(packages))
-    project.write("shop.py", "import tea" + SHOP)
-    for count, version in enumerate(["1.0.0", "1.0.1"], 1):
-        install(version)
-        assert project.output(OPEN + "print(cart.add(1))") == str(count)
-    assert project.command("snapshot", "save", "saved", "-b", "./data").returncode == 0
-    install("2.0.0")
-    assert "concoord snapshot save" in project.error(OPEN)
-    with reserved_port() as port:
-        options = ["--data-dir=data", "--replace", "--no-serve", "-a127.0.0.1", f"-p{port}"]
-        restored = project.command("snapshot", "restore", "saved", "-oshop", *options)
-    assert restored.returncode == 0, restored.stderr
-    assert project.output(OPEN + "print(cart.add(1))") == "3"

@@ -2,6 +2,7 @@
 //! in an archive, or a download from a running replica.
 
 pub(crate) mod backup_io;
+pub(crate) mod folder_source;
 pub(crate) mod opened_archive;
 pub(crate) mod scratch_store;
 pub(crate) mod source;

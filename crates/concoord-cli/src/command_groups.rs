@@ -20,7 +20,7 @@ const GROUPS: [Group; 7] = [
         heading: "Jobs, timers and locks",
         commands: &["worker", "jobs", "timers", "locks", "lock", "semaphore", "elect"],
     },
-    Group { heading: "Backups", commands: &["snapshot", "archive", "export"] },
+    Group { heading: "Backups", commands: &["snapshot", "restore", "archive", "export"] },
     Group {
         heading: "Operation",
         commands: &["members", "key", "quota", "top", "calls", "bench", "logger", "completions"],

@@ -33,6 +33,7 @@ pub(crate) mod objects;
 pub(crate) mod quota;
 pub(crate) mod rebuild;
 pub(crate) mod replica;
+pub(crate) mod restore;
 #[cfg(feature = "route53")]
 pub(crate) mod route53;
 #[cfg(feature = "route53")]

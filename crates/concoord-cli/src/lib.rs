@@ -33,8 +33,8 @@ use commands::dns;
 use commands::etcd;
 use commands::{
     archive, bench, call, calls, check, classes, clock, export, force_solo, jobs, key, lock, locks,
-    logger, members, object, objects, quota, rebuild, replica, snapshot, status, supervise, timers,
-    top, upgrade, worker,
+    logger, members, object, objects, quota, rebuild, replica, restore, snapshot, status,
+    supervise, timers, top, upgrade, worker,
 };
 #[cfg(feature = "gateway")]
 use commands::{dev, gateway};
@@ -165,6 +165,11 @@ enum Command {
     /// Back up a cluster, restore a backup, or show what it contains
     #[command(subcommand)]
     Snapshot(snapshot::Command),
+    /// Replace the data of a folder by that of a backup, an archive or another folder
+    ///
+    /// The folder must be closed. If the code of the source does not run here, its objects are converted
+    /// to the present Python and packages, and if need be to the files in the current folder.
+    Restore(restore::Options),
     /// List or verify the points of an archive
     #[command(subcommand)]
     Archive(archive::Command),
@@ -234,7 +239,9 @@ where
         Err(error) => explain(error, &arguments),
     };
     result.unwrap_or_else(|failure| {
-        note(format!("concoord: {}", failure.message));
+        if !failure.message.is_empty() {
+            note(format!("concoord: {}", failure.message));
+        }
         failure.exit as u8
     })
 }
@@ -292,6 +299,7 @@ fn run(
         Some(Command::Gateway(options)) => gateway::run(&options, compat),
         Some(Command::Upgrade(options)) => upgrade::run(&options, python),
         Some(Command::Replica(options)) => replica::run(&options, python, None),
+        Some(Command::Restore(options)) => restore::run(&options, python),
         Some(Command::Status(options)) => status::run(&options),
         Some(Command::Members(options)) => members::run(&options),
         Some(Command::Top(options)) => top::run(&options),

@@ -38,6 +38,7 @@ pub(crate) mod base;
 mod entries;
 pub(crate) mod events;
 mod health;
+mod log_tail;
 mod membership;
 mod peer_problems;
 mod peers;
@@ -75,6 +76,7 @@ pub use self::events::{
 use self::health::{
     Copies, Health, Lineage, PlannedChange, RecoveryAction, Verdicts, is_worker_full,
 };
+pub use self::log_tail::LogTail;
 use self::membership::{Membership, SilentMembers};
 use self::peers::Peers;
 use self::requests::{Capacity, QueueProgress, Requests};

@@ -25,10 +25,6 @@ pub type Sources = BTreeMap<String, Bytes>;
 /// to the sources, from version 4 on. Each line has the form `# old.Name=new.Name`.
 pub const FORMER_NAMES: &str = "concoord/former_names.py";
 
-/// The generated file with all migrations that have run, from version 5 on. It is among the sources,
-/// but not in the fingerprint. See `concoord/_base/code_notes.py`.
-pub const RUN_MIGRATIONS: &str = "concoord/notes/run_migrations.py";
-
 /// One version of the hosted classes. It is empty in a cluster that has only built-in objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Code {
@@ -36,7 +32,7 @@ pub struct Code {
     pub interfaces: Vec<Interface>,
     /// Identifies the sources, and the Python and packages that each host must provide.
     pub fingerprint: Fingerprint,
-    /// The files from which workers import the classes.
+    /// The files from which workers import the classes, and their [notes](crate::code_notes).
     pub sources: Sources,
 }
 

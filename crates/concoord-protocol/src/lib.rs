@@ -9,6 +9,7 @@ pub mod builtin;
 pub mod call;
 pub mod classes;
 pub mod code;
+pub mod code_notes;
 pub mod difference;
 pub mod error;
 pub mod events;

@@ -1,5 +1,6 @@
 //! The worker, which hosts the objects of Python classes.
 
+pub(crate) mod conversion;
 mod crash_file;
 mod largest_objects;
 pub mod local_code;

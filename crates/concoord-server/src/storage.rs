@@ -18,10 +18,12 @@
 //! `docs/internals/disk.md` describes the files and the reasons for their format.
 
 mod backup_file;
+mod closed_folder;
 mod data_folder;
 mod discard;
 mod file_io;
 mod identity_file;
+mod kept_copies;
 mod log_writer;
 mod messages;
 mod partial_file;
@@ -50,6 +52,7 @@ use concoord_store::Store;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 pub use self::backup_file::{BackupFile, BackupFileError, BackupInput, BackupTables};
+pub use self::closed_folder::{ClosedFolder, FolderData};
 pub use self::data_folder::{Aside, OPEN_FOLDER, is_unlocked};
 use self::data_folder::{CRASH_RECORD, DataFolder};
 pub(crate) use self::data_folder::{Unlocked, delete_history, was_rebuilt};
@@ -57,14 +60,15 @@ use self::discard::delete_discarded;
 pub(crate) use self::file_io::free_bytes;
 pub use self::identity_file::FolderOwner;
 use self::identity_file::Identity;
+pub use self::kept_copies::{KeptCopies, WrittenBackup, write_backup};
 use self::log_writer::LogWriter;
 pub use self::messages::StorageEvent;
 use self::messages::ToLogWriter;
 use self::recovery::FolderState;
 use self::reserve::Reserve;
 use self::segment_allocator::SegmentAllocator;
-use self::snapshot_writer::SnapshotWriter;
-pub use self::storage_error::StorageError;
+use self::snapshot_writer::{SnapshotWriter, write_snapshot};
+pub use self::storage_error::{StorageError, shell_word};
 pub(crate) use self::store_thread::{SharedStore, StoreThread};
 
 /// How long a stopping replica waits for pending disk operations.
@@ -153,6 +157,18 @@ impl Storage {
     /// that it replaces are deleted.
     pub fn save(&self, snapshot: Snapshot) {
         self.send(ToLogWriter::Save(snapshot));
+    }
+
+    /// Replaces the last checkpoint by another state at the same index, in one atomic step. Call it
+    /// before the replica runs.
+    pub(crate) async fn replace_checkpoint(&self, snapshot: Snapshot) -> Result<(), StorageError> {
+        let folder = Arc::clone(&self.folder);
+        let store = self.store.clone();
+        let owner = self.identity.owner.clone();
+        let write =
+            move || write_snapshot(&folder, &store, &owner, &snapshot, &AtomicBool::new(false));
+        let written = tokio::task::spawn_blocking(write).await.expect("writing does not panic");
+        written.map_err(|error| self.folder.failed(error))
     }
 
     /// Reads the segment with the persisted entry at that index. [`StorageEvent::Read`] answers.

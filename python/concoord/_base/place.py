@@ -75,6 +75,10 @@ class BootOption:
                     return cls(index, prefix, word.removeprefix(prefix))
         return None
 
+    def replaced(self, arguments: list[str], value: str) -> list[str]:
+        """Return the command line with another value for this option."""
+        return [*arguments[: self.index], self.prefix + value, *arguments[self.index + 1 :]]
+
     def may_be_folder(self) -> bool:
         """Return whether the value names a folder, or may be a mistyped name of a folder."""
         text = trimmed(self.value)

@@ -11,13 +11,14 @@ import pickle
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._base import rules, tracebacks
+from concoord._base import code_notes, rules, tracebacks
 from concoord._base.interface import CREATE, INIT
 from concoord._base.search import Search
 from concoord._base.unrecorded import unrecorded_methods
 from concoord._concoord import JSON_MARK, Contents
 from concoord._host import arguments
 from concoord._host.arguments import Arguments
+from concoord._host.code import absent_classes
 from concoord._host.json.methods import JsonMethods
 from concoord._host.json.results import plain, plain_outcome
 from concoord._host.platform_parts import platform_parts
@@ -132,12 +133,19 @@ class Host:
         failures: deque[BaseException] | None = None,
         renames: Renames | None = None,
         installed: Installed | None = None,
+        *,
+        is_converting: bool = False,
     ) -> None:
         """Create the host of these classes.
 
         If `failures` is given, each exception of a timer or hook is appended to it after it is
         logged. `LocalObjects` uses that to raise the exception in the test.
+
+        A worker that `is_converting` has new code, but gets the notes of the old code with its
+        source files. It exports the stored objects in place of the old worker.
         """
+        self._is_converting = is_converting
+        self._old_notes: dict[str, bytes] | None = None
         self._renames = renames
         self._installed = installed
         self.hosted = hosted
@@ -153,18 +161,25 @@ class Host:
         # Examine the platform before the importer of the classes is installed. That importer would
         # add a local `tzdata` package to the cluster's code.
         platform = platform_parts()
+        if self._is_converting and sources is not None:
+            self._old_notes = code_notes.take_old_notes(sources)
         separate = scope.Separate()
         with separate:
             (first, created), code = self.hosted.load(
                 names, sources, self._renames, self._installed
             )
+        interfaces, fingerprint, files = code
+        if sources is None or self._is_converting:
+            from concoord._host.migration import outlines  # most workers never need it
+
+            files = outlines.renewed(self.hosted, files)
         self.first = Unstored(Contents(first, separate.waits), created) if names else None
         has_default = names[:1] == [default] and not self.hosted[default].is_explicit
         self.default_class = default if has_default else None
         # Warn only about new local code. The cluster's stored code got its warnings when it was
         # installed.
         warnings = self.hosted.warnings() if sources is None else []
-        return Loaded(*code, warnings=warnings, platform=platform)
+        return Loaded(interfaces, fingerprint, files, warnings, platform)
 
     def take_objects(self) -> list[Adopted]:
         """Hand the default object over to the driver. The list is empty if there is none."""
@@ -434,11 +449,20 @@ class Host:
 
     def export_page(self, page: StoredPage, renamed: dict[str, str], direction: int) -> bytes:
         """In the old worker of an upgrade: pickle a page of records for the new worker."""
-        from concoord._host.migration import pages, rollback
+        from concoord._host.migration import by_outline, pages, rollback
 
-        classes = self.hosted.for_export(page["class_name"])
+        class_name = page["class_name"]
+        if self._old_notes is None:
+            absent = self.hosted[class_name].absent
+        else:
+            absent = absent_classes.stored_in(self._old_notes).get(class_name)
+        # The records of a class that was absent are older than the outlines of the old code.
+        outlined = None
+        if self._old_notes is not None and absent is None:
+            outlined = by_outline.OutlinedCode(self._old_notes)
+        classes = self.hosted.for_export(class_name, absent)
         renamed = {old: new for old, new in renamed.items() if old in classes}
-        return pages.export_page(classes, page, renamed, rollback.Direction(direction))
+        return pages.export_page(classes, page, renamed, rollback.Direction(direction), outlined)
 
     def describe_types(
         self, name: str, listed: bytes, renamed: dict[str, str], direction: int

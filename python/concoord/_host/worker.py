@@ -17,6 +17,9 @@ from concoord._concoord import OPEN_FILES_FOLDER, Worker
 ENVIRONMENT = {"PYTHONHASHSEED": "0", "TZ": "UTC", "LC_ALL": "C.UTF-8"}
 STARTED = "CONCOORD_WORKER"
 
+CONVERTING = "--converting"
+"""The argument of a worker that takes part in a conversion. See `migration/by_outline.py`."""
+
 YOUNG_CONTAINERS_MAX = 10_000
 """Python collects garbage after 700 new containers, which takes a third of the time of a load."""
 
@@ -106,12 +109,14 @@ def _serve(worker: Worker) -> None:
     rules.is_worker = True
     rules.current = rules.VERSION_1
     duration.needs_numbers = determinism.is_version_1
-    renames = Renames.parse([it for it in sys.argv[1:] if not it.startswith(OPTION)])
-    paths = [it.removeprefix(OPTION) for it in sys.argv[1:] if it.startswith(OPTION)]
+    arguments = sys.argv[1:]
+    renames = Renames.parse([it for it in arguments if not it.startswith((OPTION, CONVERTING))])
+    paths = [it.removeprefix(OPTION) for it in arguments if it.startswith(OPTION)]
     installed = Installed.read(paths[0]) if paths else None
+    is_converting = CONVERTING in arguments
     # Hosted modules must see the same arguments in each worker.
     del sys.argv[1:]
-    worker.serve(Host(Classes(), renames=renames, installed=installed))
+    worker.serve(Host(Classes(), renames=renames, installed=installed, is_converting=is_converting))
 
 
 if __name__ == "__main__":

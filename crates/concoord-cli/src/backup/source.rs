@@ -1,4 +1,5 @@
-//! Where a command reads a backup: from a file, from a point of an archive, or from a running cluster.
+//! Where a command reads a backup: from a file, from a point of an archive, from a closed folder, or
+//! from a running cluster.
 
 use std::fs::File;
 use std::io::{self, BufWriter};
@@ -6,11 +7,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use concoord_auth::KeyStore;
-use concoord_server::storage::{BackupFile, BackupFileError};
+use concoord_server::storage::{BackupFile, BackupFileError, ClosedFolder};
 use indicatif::ProgressFinish;
 
 use crate::backup::backup_io::open_input;
+use crate::backup::folder_source::{FolderCopy, FolderOptions};
 use crate::backup::opened_archive::Opened;
+use crate::backup::scratch_store::no_room;
 use crate::backup::transfer::{self, BUFFER_BYTES, progress};
 use crate::exit::{Exit, Failure};
 use crate::options::cluster::ClusterOptions;
@@ -35,7 +38,8 @@ impl AtOption {
 }
 
 fn is_archive(path: &Path) -> bool {
-    path.is_dir() || !path.exists() && path.to_string_lossy().contains("://")
+    path.is_dir() && !ClosedFolder::exists(path)
+        || !path.exists() && path.to_string_lossy().contains("://")
 }
 
 /// A backup that was checked.
@@ -44,15 +48,27 @@ pub(crate) struct Source {
     pub(crate) backup: BackupFile,
     /// For messages.
     pub(crate) name: String,
+    /// Whether the backup was made from a data folder on this host, which needs no signature.
+    is_local_folder: bool,
 }
 
 impl Source {
     /// Checks the signatures if the key file has their key.
-    pub(crate) fn open(
+    pub(crate) fn open(path: &Path, at: AtOption, key_file: &Path) -> Result<Self, Failure> {
+        Self::open_with(path, at, FolderOptions::default(), key_file)
+    }
+
+    /// Like [`Source::open`], with options for the case that `path` is a data folder.
+    pub(crate) fn open_with(
         path: &Path,
         AtOption { at }: AtOption,
+        folder: FolderOptions,
         key_file: &Path,
     ) -> Result<Self, Failure> {
+        if at.is_none() && ClosedFolder::exists(path) {
+            let source = Self::of_folder(&FolderCopy::at_rest(path, folder)?, key_file)?;
+            return Ok(Self { name: path.display().to_string(), ..source });
+        }
         let name = transfer::name(path, "input");
         if is_archive(path) || !path.exists() && at.is_some() {
             let (file, signer) = Opened::new(path, Some(key_file))?.to_backup(at)?;
@@ -66,6 +82,14 @@ impl Source {
             )));
         }
         Self::check(open_input(path), name, key_file)
+    }
+
+    /// Writes the checkpoint of a folder as a backup into a file without a name.
+    pub(crate) fn of_folder(copy: &FolderCopy, key_file: &Path) -> Result<Self, Failure> {
+        let file = BufWriter::with_capacity(BUFFER_BYTES, tempfile::tempfile().map_err(no_room)?);
+        let file = copy.write(file, &std::env::temp_dir(), key_file)?.writer;
+        let file = file.into_inner().map_err(no_room)?;
+        Ok(Self { is_local_folder: true, ..Self::check(Ok(file), "the folder".into(), key_file)? })
     }
 
     /// Copies a backup of a cluster into a file without a name.
@@ -92,7 +116,7 @@ impl Source {
             Ok((BackupFile::read(bar.wrap_read(file.try_clone()?), key_file)?, file))
         };
         match read() {
-            Ok((backup, file)) => Ok(Self { file, backup, name }),
+            Ok((backup, file)) => Ok(Self { file, backup, name, is_local_folder: false }),
             Err(error @ BackupFileError::Changed) => {
                 Err(Failure::new(Exit::Refused, format!("{name} {error}")))
             }
@@ -104,7 +128,7 @@ impl Source {
     pub(crate) fn require_signature(&self, key_file: &Path, is_named: bool) -> Result<(), Failure> {
         let missing = if key_file.exists() { "" } else { ". That key file does not exist yet" };
         let text = match KeyStore::load(key_file) {
-            _ if self.backup.signer.is_some() => return Ok(()),
+            _ if self.backup.signer.is_some() || self.is_local_folder => return Ok(()),
             Err(error) if is_named => format!("the signature can't be checked: {error}"),
             Ok(_) | Err(_) => format!(
                 "no key in {} has signed {}, and a backup can run code. If you know its origin, use \

@@ -49,8 +49,9 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         code => Some(code?),
     };
     if let Some((folder, code)) = options.write.as_ref().zip(code.as_ref()) {
-        source_folder::write(folder, &code.sources)?;
-        note(format!("{} has the stored files ({}).", folder.display(), code.sources.len()));
+        let files = code.python_files();
+        source_folder::write(folder, &files)?;
+        note(format!("{} has the stored files ({}).", folder.display(), files.len()));
     }
     say_result(options.json, &to_json(&list, code.as_ref()), &to_text(&list, code.as_ref()));
     Ok(())

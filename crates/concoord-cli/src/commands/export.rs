@@ -19,6 +19,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use self::lines::{ExportError, Lines};
 use self::saved::Saved;
 use crate::backup::backup_io::BackupOutput;
+use crate::backup::folder_source::FolderOptions;
 use crate::backup::source::{AtOption, Source};
 use crate::backup::transfer::{BUFFER_BYTES, name};
 use crate::exit::{EXIT_CODES, Failure};
@@ -40,6 +41,8 @@ pub(crate) struct Options {
     #[command(flatten)]
     at: AtOption,
     #[command(flatten)]
+    folder: FolderOptions,
+    #[command(flatten)]
     integers: IntegerOptions,
     #[command(flatten)]
     cluster: ClusterOptions,
@@ -57,16 +60,21 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         ExportError::Read(error) => Failure::failed(format!("{source} can't be read: {error}")),
         ExportError::Write(error) => Failure::failed(format!("{target} can't be written: {error}")),
     };
+    let key_file = || options.cluster.credentials().map(|it| it.path());
+    let folder_copy = match options.backup {
+        Some(_) => None,
+        None => options.folder.copy(options.cluster.folder().as_deref())?,
+    };
     let output =
         BackupOutput::open_for_text(&options.output).map_err(ExportError::Write).map_err(failed)?;
-    let source = match (&options.backup, &output) {
-        (Some(path), _) => Source::open(path, options.at, &options.cluster.credentials()?.path())?,
-        (None, BackupOutput::File { path, .. }) => {
-            Source::fetch(&options.cluster, options.timeout, folder_of(path))?
-        }
-        (None, BackupOutput::Stream { .. }) => {
-            Source::fetch(&options.cluster, options.timeout, &std::env::temp_dir())?
-        }
+    let source = if let Some(path) = &options.backup {
+        Source::open_with(path, options.at, options.folder, &key_file()?)?
+    } else if let Some(copy) = folder_copy {
+        Source::of_folder(&copy, &key_file()?)?
+    } else if let BackupOutput::File { path, .. } = &output {
+        Source::fetch(&options.cluster, options.timeout, folder_of(path))?
+    } else {
+        Source::fetch(&options.cluster, options.timeout, &std::env::temp_dir())?
     };
     let saved = Saved::of(source)?;
     let objects = &saved.objects;

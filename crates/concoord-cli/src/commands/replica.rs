@@ -8,8 +8,9 @@ mod ready_notice;
 
 use std::cell::Cell;
 use std::ffi::OsString;
-use std::net::{SocketAddr, TcpListener};
-use std::path::PathBuf;
+use std::hash::{BuildHasher, RandomState};
+use std::net::{Ipv6Addr, SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -27,6 +28,7 @@ use concoord_server::node::config::{Backup, FenceSpec, ObjectSpec, ReplicaConfig
 use concoord_server::observe::logging;
 use concoord_server::storage::stored_class;
 use rustix::process::{Pid, Signal, getppid};
+use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
@@ -39,7 +41,7 @@ use self::heap_trimming::trim_regularly;
 use self::ready_notice::report_serving;
 use crate::commands::logger;
 use crate::commands::quota::warn_of_tiny_quotas;
-use crate::commands::snapshot::restore_options::{LastStep, RestoreOptions, report_restored};
+use crate::commands::snapshot::restore_options::{LastStep, RestoreOptions};
 use crate::exit::{EXIT_CODES, Exit, Failure};
 use crate::options::address::{AddressOptions, Endpoint};
 use crate::options::archive::{ArchiveOptions, refuse_empty_cluster};
@@ -51,7 +53,7 @@ use crate::options::etcd::EtcdOptions;
 use crate::options::listen_address::host_and_port;
 use crate::options::parse::{cache_limit, history_limit, package_rule, quota, seconds, size};
 use crate::options::units::{Retention, warn_if_tiny};
-use crate::output::note;
+use crate::output::{note, say};
 use crate::python;
 use crate::replica_connection::ReplicaConnection;
 use crate::runtime::runtime;
@@ -178,6 +180,18 @@ pub(crate) struct Options {
     /// `concoord dev` and `concoord.open`
     #[arg(long, hide = true, requires = "data_dir", conflicts_with = "boot")]
     alone: bool,
+    /// Let a conversion of the folder use the local files, if the stored ones fail; for `concoord.open`
+    #[arg(long, hide = true, requires = "alone")]
+    convert_to_files: bool,
+    /// Let a conversion repeat the calls after the last checkpoint, and end then; for `concoord upgrade`
+    #[arg(long, hide = true, requires = "alone")]
+    repeat_calls: bool,
+    /// Print the reason for a failure as JSON on standard output; for `concoord.open`
+    #[arg(long, hide = true, requires = "alone")]
+    json_failure: bool,
+    /// Log only warnings; for commands that run the replica of a folder
+    #[arg(long, hide = true, requires = "alone")]
+    quiet: bool,
     /// Remain a learner, which has no vote, until `concoord members promote`
     #[arg(long, requires = "boot")]
     learner: bool,
@@ -235,6 +249,65 @@ pub(crate) fn run(
     installed: Option<PathBuf>,
     restore: Option<(Backup, RestoreOptions)>,
 ) -> Result<(), Failure> {
+    let ends_after_restore = restore.as_ref().is_some_and(|(_, restoring)| restoring.no_serve);
+    let ended = configure_and_serve(options, installed, restore);
+    match &ended {
+        Err(failure) if options.json_failure => {
+            say(json!({"error": failure.message}).to_string());
+        }
+        Ok(()) if ends_after_restore => {
+            say("The backup is restored. Start `concoord replica` with this data folder.");
+        }
+        Ok(()) | Err(_) => {}
+    }
+    ended
+}
+
+/// What a command lets the replica of a closed folder do.
+pub(crate) enum FolderTask {
+    Restore(Box<Backup>, RestoreOptions),
+    RepeatCalls,
+}
+
+/// Runs the replica of a closed folder, until it has done the task.
+pub(crate) fn run_for_folder(
+    folder: &Path,
+    key: &KeyOption,
+    installed: Option<PathBuf>,
+    task: FolderTask,
+) -> Result<(), Failure> {
+    #[derive(clap::Parser)]
+    struct Arguments {
+        #[command(flatten)]
+        options: Options,
+    }
+
+    // No program connects to this replica, so any address of a folder will do that is not in use.
+    let random = RandomState::new().hash_one(folder);
+    let address = SocketAddr::from((Ipv6Addr::from(0x100 << 112 | u128::from(random)), 1));
+    let mut words =
+        Vec::from(["replica", "--alone", "--quiet", "--packages=patch"].map(OsString::from));
+    words.extend(["--advertise".into(), address.to_string().into()]);
+    words.extend(["--data-dir".into(), folder.into()]);
+    let mut options = <Arguments as clap::Parser>::parse_from(words).options;
+    options.key = key.clone();
+    let restore = match task {
+        FolderTask::Restore(backup, restoring) => Some((*backup, restoring)),
+        FolderTask::RepeatCalls => {
+            options.packages = None;
+            options.convert_to_files = true;
+            options.repeat_calls = true;
+            None
+        }
+    };
+    configure_and_serve(&options, installed, restore)
+}
+
+fn configure_and_serve(
+    options: &Options,
+    installed: Option<PathBuf>,
+    restore: Option<(Backup, RestoreOptions)>,
+) -> Result<(), Failure> {
     let (backup, restoring) = restore.unzip();
     let restoring = restoring.unwrap_or_default();
     options.parent.map(end_with_parent).transpose()?;
@@ -259,9 +332,12 @@ pub(crate) fn run(
         refuse_format1(folder, options.data_dir.is_none(), &address)?;
     }
 
-    let _logging =
+    let _logging = if options.quiet {
+        logging::start_for_warnings().map(|()| None)
+    } else {
         logging::start(options.debug, logger_address(options).as_deref(), &address.to_string())
-            .map_err(Failure::usage)?;
+    }
+    .map_err(Failure::usage)?;
     let boot_text = boot_text.map(|boot| with_key(&boot, &key_file));
     let stored = data_dir.as_deref().and_then(stored_class);
     let is_used = stored.is_some();
@@ -276,7 +352,12 @@ pub(crate) fn run(
     #[cfg(feature = "dns")]
     options.dns.configure(&mut config, listening)?;
     restoring.check(&config)?;
-    let last_step = restoring.last_step(&mut config, listening);
+    let mut last_step = restoring.last_step(&mut config, listening);
+    if options.repeat_calls {
+        // The replica serves once it has repeated its log, so nothing is left to do then.
+        last_step = Some(Box::new(|| Ok(())));
+    }
+    let no_serve = restoring.no_serve || options.repeat_calls;
     #[cfg(feature = "etcd")]
     let front_end = options.etcd.start(&mut config, listening)?;
     let drain = async {
@@ -304,8 +385,7 @@ pub(crate) fn run(
         spawn_local(trim_regularly());
         // Run this as a task of its own. Each wake-up of the future in `block_on` costs a system
         // call.
-        let serving =
-            serve(listener, config, boot, may_create, restoring.no_serve, last_step, drain);
+        let serving = serve(listener, config, boot, may_create, no_serve, last_step, drain);
         let served = spawn_local(serving).await;
         served.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     })
@@ -451,11 +531,12 @@ async fn serve(
         Ok(reason) => {
             tracing::info!("{reason}");
             let is_restored = outcome.take().transpose()?.is_some();
-            if no_serve || is_restoring && !is_restored {
-                report_restored(is_restored)
-            } else {
-                Ok(())
+            if is_restoring && !is_restored {
+                return Err(Failure::failed(
+                    "the restore was interrupted: repeat it with --replace",
+                ));
             }
+            Ok(())
         }
         Err(error) => Err(failure(&error)),
     }
@@ -552,6 +633,8 @@ fn configure(
     warn_of_tiny_quotas(config.quotas);
     config.learner = options.learner;
     config.stays_alone = options.alone;
+    config.conversions.may_use_files = options.convert_to_files;
+    config.conversions.repeats_calls = options.repeat_calls;
     if let Some(boot) = boot {
         config.join(boot);
     }

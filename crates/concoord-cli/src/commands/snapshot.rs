@@ -7,15 +7,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use concoord_auth::{KeyStore, Signed};
-use concoord_core::format::durable::{Snapshot, SnapshotSummary};
+use concoord_core::format::durable::{Content, Snapshot, SnapshotSummary};
 use concoord_os::Compat;
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_server::node::config::{Backup, FieldMatching};
 use concoord_server::storage::BackupFile;
+use concoord_store::Export;
 use serde_json::{Value as Json, json};
 
 use self::restore_options::RestoreOptions;
 use crate::backup::backup_io::BackupOutput;
+use crate::backup::folder_source::{FolderCopy, FolderOptions};
 use crate::backup::source::{AtOption, Source};
 use crate::backup::transfer::{BUFFER_BYTES, download, not_written};
 use crate::commands::replica;
@@ -37,7 +39,8 @@ pub(crate) enum Command {
     /// Start the first replica of a new cluster from a backup
     ///
     /// With -o of a Python class, all classes of the backup are migrated to the local files, and
-    /// any class of -o that the backup lacks is added. The default class of the backup stays.
+    /// any class of -o that the backup lacks is added. The default class of the backup stays. Without -o, a
+    /// backup whose code does not run here is converted, as by `concoord restore`.
     ///
     /// The data folder must be empty, and -b is not allowed. For later starts, use `concoord
     /// replica`.
@@ -54,6 +57,8 @@ pub(crate) struct Save {
     file: PathBuf,
     #[command(flatten)]
     cluster: ClusterOptions,
+    #[command(flatten)]
+    folder: FolderOptions,
     /// How long the replica may send nothing
     #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "30s")]
     timeout: Duration,
@@ -73,7 +78,7 @@ pub(crate) struct Restore {
     #[arg(long)]
     trust: bool,
     /// Migrate without the backup's own code. Values are wrong if a data class has changed
-    #[arg(long, requires = "objectname")]
+    #[arg(long)]
     by_position: bool,
     #[command(flatten)]
     restoring: RestoreOptions,
@@ -131,11 +136,41 @@ pub(crate) fn run(
 /// Requests a backup from a replica, writes it, and prints its description.
 fn save(options: &Save, compat: Compat) -> Result<(), Failure> {
     let file = file_or_stream(&options.file, compat);
+    let folder_copy = options.folder.copy(options.cluster.folder().as_deref())?;
     let output = BackupOutput::open(file).map_err(|error| not_written(file, &error))?;
     let print = if output.is_standard_output() { note_result } else { say_result };
-    let shown = write_backup(output, file, &options.cluster, options.timeout)?;
+    let shown = match folder_copy {
+        Some(copy) => write_folder(&copy, output, file, &options.cluster)?,
+        None => write_backup(output, file, &options.cluster, options.timeout)?,
+    };
     print(options.json, &shown, &fields(&shown));
     Ok(())
+}
+
+/// Writes the checkpoint of a closed folder to the `output` of that file. Returns its description.
+fn write_folder(
+    copy: &FolderCopy,
+    output: BackupOutput,
+    file: &Path,
+    cluster: &ClusterOptions,
+) -> Result<Json, Failure> {
+    let key_file = cluster.credentials()?.path();
+    let written = copy.write(BufWriter::with_capacity(BUFFER_BYTES, output), file, &key_file)?;
+    let finished =
+        written.writer.into_inner().map_err(io::Error::from).and_then(BackupOutput::finish);
+    finished.map_err(|error| not_written(file, &error))?;
+    if written.signer.is_none() {
+        note(format!(
+            "the backup is not signed, so `restore` needs --trust: {} has no key",
+            key_file.display()
+        ));
+    }
+    let checkpoint = &copy.data.checkpoint;
+    let object_bytes = match &checkpoint.content {
+        Content::Tables(view) => Some(Export::new(view.clone()).size()),
+        content @ (Content::Dump(_) | Content::Nothing) => content.dump().map(|it| it.len() as u64),
+    };
+    describe(&written.metadata, checkpoint, object_bytes, written.signer)
 }
 
 /// Downloads a backup to the `output` of that file. Returns its description.

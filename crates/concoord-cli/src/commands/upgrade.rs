@@ -6,6 +6,7 @@ mod former_names;
 pub(crate) mod new_code;
 mod plan;
 mod progress;
+mod repeated_calls;
 mod report;
 mod rollback;
 
@@ -19,9 +20,8 @@ use concoord::{Arguments, CallOptions, Client, Error, Options as ClientOptions, 
 use concoord_os::unpadded;
 use concoord_protocol::activity::{ClassProgress, MigrationStatus};
 use concoord_protocol::classes::{ClassChanges, Prefer, UpgradeRequest};
-use concoord_protocol::code::{
-    Code, Direction, FORMER_NAMES, RUN_MIGRATIONS, UpgradeError, UpgradeOptions,
-};
+use concoord_protocol::code::{Code, Direction, FORMER_NAMES, UpgradeError, UpgradeOptions};
+use concoord_protocol::code_notes::RUN_MIGRATIONS;
 use concoord_protocol::fingerprint::RULE;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::package_rule::PackageRule;
@@ -59,7 +59,7 @@ static IS_INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 pub(crate) struct Options {
     /// Classes such as booking.Booking or Schedule, or modules. Classes that the cluster lacks are
     /// added. All hosted classes change together
-    #[arg(value_name = "CLASS", required_unless_present_any = ["rename", "remove", "packages", "rollback"])]
+    #[arg(value_name = "CLASS", required_unless_present_any = ["rename", "remove", "packages", "rollback", "repeat_calls"])]
     classes: Vec<String>,
     /// Give a hosted class, or one of values or exceptions, a new name or module. Its old name stays valid.
     /// `old.*=new.*` moves all values and exceptions of a module
@@ -101,6 +101,13 @@ pub(crate) struct Options {
     /// Roll back even if values are lost, or a migration may have changed their meaning
     #[arg(long, requires = "rollback", conflicts_with_all = ["classes", "rename", "remove", "packages"])]
     force: bool,
+
+    /// For a folder that was not closed normally, and whose Python or packages have changed since:
+    /// keep a copy of the folder, and repeat its last calls with the present ones
+    #[arg(long, conflicts_with_all = [
+        "classes", "rename", "removal", "packages", "dry_run", "rehearse", "tasks", "timeout", "json"
+    ])]
+    repeat_calls: bool,
 
     /// Check the stored jobs against these tasks, named as for `concoord worker`
     #[arg(long, value_name = "MODULE:JOBS")]
@@ -156,6 +163,9 @@ fn old_and_new(text: &str) -> Result<(String, String), &'static str> {
 }
 
 pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), Failure> {
+    if options.repeat_calls {
+        return repeated_calls::run(&options.cluster, options.python.clone().or(installed));
+    }
     options.report().during(|| plan_and_carry_out(options, installed.as_deref()))
 }
 
@@ -367,6 +377,9 @@ fn plan_from_files(
     new.fingerprint = new.fingerprint.with_rule(rule);
     if is_version_1 {
         new.fingerprint = new.fingerprint.without_unrecorded();
+    }
+    if !cluster.has_notes {
+        new = new.without_notes();
     }
 
     Ok((plan, new, findings))

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use concoord::{Bootstrap, Error};
 use concoord_auth::Credentials;
+use concoord_server::storage::ClosedFolder;
 
 /// The default of `--boot`: the address of the first replica on this host.
 pub(crate) const BOOTSTRAP: &str = "127.0.0.1:14000";
@@ -22,7 +23,7 @@ pub(crate) struct ClusterOptions {
     key: KeyOption,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub(crate) struct KeyOption {
     /// File with the cluster key, or with a client's token [default: $CONCOORD_KEY_FILE, or
     /// ~/.config/concoord/keys]
@@ -39,8 +40,20 @@ impl ClusterOptions {
         }
     }
 
+    /// Returns the data folder that `-b` names, if it names an existing one.
+    pub(crate) fn folder(&self) -> Option<PathBuf> {
+        folder_in(&self.boot).filter(|folder| ClosedFolder::exists(folder))
+    }
+
+    pub(crate) const fn key(&self) -> &KeyOption {
+        &self.key
+    }
+
     /// Returns where the key or token is.
     pub(crate) fn credentials(&self) -> Result<Credentials, Error> {
+        if self.folder().is_some() {
+            return Ok(self.key.credentials());
+        }
         Ok(self.bootstrap().parse::<Bootstrap>()?.credentials().clone())
     }
 }
@@ -53,6 +66,12 @@ impl KeyOption {
     pub(crate) fn credentials(&self) -> Credentials {
         Credentials::find(self.key.as_deref())
     }
+}
+
+/// Returns the folder that a value of `-b` names, or `None` if the value names replicas. The Python package
+/// has already cleaned the value, and has expanded `~`.
+pub(crate) fn folder_in(boot: &str) -> Option<PathBuf> {
+    if boot.starts_with(['.', '/']) { Some(Path::new(boot).components().collect()) } else { None }
 }
 
 /// Adds the option `key` to a bootstrap.

@@ -9,6 +9,7 @@ use concoord_protocol::builtin;
 use concoord_protocol::call::CallId;
 use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::code::{Code, Migration};
+use concoord_protocol::quota::PerQuota;
 use concoord_protocol::version::{Version, Versions};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -43,7 +44,7 @@ impl Snapshot {
         })
     }
 
-    /// Replaces the code in a backup of that default class. The new code must have all classes of
+    /// Replaces the code in a backup or checkpoint of that default class. The new code must have all classes of
     /// the old one. Returns the migration that the caller must apply to [`Snapshot::content`], by the
     /// rules of the latest version, which the backup has from now on.
     ///
@@ -60,9 +61,40 @@ impl Snapshot {
         let catalog = state.catalog.changed(&code, &ClassChanges::default(), is_built_in);
         state.catalog = Arc::new(catalog.map_err(RestoreError::Classes)?);
         state.previous_code = None;
+        // A pending upgrade was made for the former code, so it must end without an effect.
+        if let Some(upgrade) = &mut state.upgrade {
+            upgrade.migration.options.is_rehearsal = true;
+        }
         state.view.version = Versions::SUPPORTED.max;
         self.state = captured.encode();
         Ok(captured.state.migration_to(code, Duration::MAX))
+    }
+
+    /// Prepares this backup to replace the state of a replica that has no peers. `replaced` is the last
+    /// checkpoint of that replica. The revoked tokens of `replaced` stay revoked, and none of its session
+    /// ids or fencing tokens is issued again.
+    ///
+    /// # Errors
+    /// If this version can't decode one of the two states.
+    pub fn succeed(&mut self, replaced: &Self) -> Result<(), RestoreError> {
+        let former = CapturedState::decode(&replaced.state, "")?.state;
+        let mut captured = CapturedState::decode(&self.state, "")?;
+        let state = &mut captured.state;
+        state.revocations = former.revocations;
+        state.view.recovery_epoch = state.view.recovery_epoch.max(former.view.recovery_epoch);
+        // The first fencing token after a restore follows from these two times.
+        state.time_ms = state.time_ms.max(former.time_ms);
+        state.rewound_ms = state.rewound_ms.max(former.rewound_ms);
+        self.state = captured.encode();
+        Ok(())
+    }
+
+    /// Returns the quotas of the state; `None` if it has none yet.
+    ///
+    /// # Errors
+    /// If this version can't decode the state.
+    pub fn quotas(&self) -> Result<Option<PerQuota>, RestoreError> {
+        Ok(CapturedState::decode(&self.state, "")?.state.quotas.limits)
     }
 }
 

@@ -332,6 +332,12 @@ impl Recovery {
         self.hard_state.commit
     }
 
+    /// Returns the encoded commands of each entry after the snapshot, whether it is committed or not.
+    pub(crate) fn packed_commands(&self) -> impl Iterator<Item = &[u8]> {
+        let entries = self.entries.iter().filter(|entry| change_of(entry).is_none());
+        entries.map(|entry| &entry.data[..]).filter(|data| !data.is_empty())
+    }
+
     /// Returns what to apply after the snapshot: the committed entries, and in their places the
     /// views with which the replica has continued alone.
     pub(crate) fn replayed(&self) -> impl Iterator<Item = Replayed> {

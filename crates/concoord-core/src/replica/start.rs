@@ -1,7 +1,7 @@
 //! How a replica gets its first state, unless it joins: from its disk, or by creating a cluster.
 
 use concoord_protocol::quota::PerQuota;
-use concoord_protocol::view::{Cause, Member};
+use concoord_protocol::view::{Cause, ClusterId, Member, View};
 
 use super::Replica;
 use crate::error::FatalError;
@@ -58,6 +58,14 @@ impl Replica {
         this.view_changed();
         this.check_overruled_skip();
         Ok(this)
+    }
+
+    /// Gives the cluster that this new replica is going to start the id of an earlier cluster.
+    #[must_use]
+    pub fn with_cluster_id(mut self, cluster: ClusterId) -> Self {
+        let view = View { cluster, ..self.base.view().clone() };
+        self.base.machine.replace_view(view);
+        self
     }
 
     /// Starts a cluster whose only member is this replica. That of a founder is provisional.

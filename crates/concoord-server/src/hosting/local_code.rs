@@ -15,9 +15,9 @@ use concoord_protocol::code::{Code, FORMER_NAMES, Migration};
 use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::version::{Version, Versions};
 use concoord_store::{Store, Tables};
-use tokio::task::spawn_blocking;
 
-use self::backup_error::{BackupError, or_by_position};
+pub(crate) use self::backup_error::BackupError;
+use self::backup_error::or_by_position;
 use crate::hosting::migration::{Migrator, Old};
 use crate::hosting::monitor::Monitor;
 use crate::hosting::record_service::WorkerTables;
@@ -119,30 +119,51 @@ pub(crate) fn add_classes_of(backup: &Backup, object: &mut ObjectSpec) -> Result
     Ok(())
 }
 
-/// Returns the snapshot of a backup, with its tables in the store. Migrates the objects first if `-o`
-/// adds classes or has other code than the backup, or if `--packages` changes the rule.
-pub(crate) async fn migrate_backup(
-    Backup { mut snapshot, tables, fields, classes_without_code, .. }: Backup,
+/// Where a migration of stored objects finds the names of their fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OldFields {
+    /// In the code that has written the objects. If that code does not run, in its outlines.
+    FromOldCode,
+    FromOutlines,
+    /// Nowhere: the new code assigns the stored values to its own fields by position.
+    Unknown,
+}
+
+impl From<FieldMatching> for OldFields {
+    fn from(matching: FieldMatching) -> Self {
+        match matching {
+            FieldMatching::ByName => Self::FromOldCode,
+            FieldMatching::ByPosition => Self::Unknown,
+        }
+    }
+}
+
+/// Returns the code that a cluster gets from a backup with the code `saved`: the `local` code of `-o`,
+/// or else the saved code, each with the rule of `--packages`.
+pub(crate) fn code_for_backup(saved: &Code, local: &Code, spec: &WorkerSpec) -> Code {
+    let mut code = Code::clone(if local.is_empty() { saved } else { local });
+    let rule = spec.packages.unwrap_or_else(|| saved.fingerprint.package_rule());
+    code.fingerprint = code.fingerprint.with_rule(rule);
+    code
+}
+
+/// Returns a snapshot after its migration to `code`, unless it has that code already. The tables of the
+/// snapshot are in the store, and the migrated ones are drafts beside them.
+pub(crate) async fn migrate_snapshot(
+    mut snapshot: Snapshot,
+    code: Arc<Code>,
+    fields: OldFields,
     object: &ObjectSpec,
-    local: &Code,
     store: &SharedStore,
 ) -> Result<Snapshot, BackupError> {
     let saved = snapshot.summary()?.code;
-    if let Some(tables) = tables {
-        let store = store.store.clone();
-        let imported = spawn_blocking(move || tables.import(store)).await;
-        snapshot.content = Content::Tables(imported.expect("an import does not panic")?);
-    }
-    let mut code = Code::clone(if local.is_empty() { &saved } else { local });
-    let rule = object.worker.packages.unwrap_or_else(|| saved.fingerprint.package_rule());
-    code.fingerprint = code.fingerprint.with_rule(rule);
     if code.fingerprint.differing(&saved.fingerprint).is_empty()
         && code.classes() == saved.classes()
     {
         return Ok(snapshot);
     }
     tracing::info!("migrating the backup to the code on this host");
-    let migration = snapshot.replace_code(&object.class, Arc::new(code))?;
+    let migration = snapshot.replace_code(&object.class, code)?;
     snapshot.content = match std::mem::take(&mut snapshot.content) {
         Content::Tables(view) => {
             let (tables, version) = (view.tables().clone(), snapshot.version());
@@ -161,15 +182,14 @@ pub(crate) async fn migrate_backup(
             .await?;
             Content::Tables(store.store.view(tables).map_err(RestoreError::Store)?)
         }
-        content @ (Content::Nothing | Content::Dump(_)) => {
-            let dump = content.dump().cloned().unwrap_or_default();
-            match version1::migrate_dump(dump, &saved, &migration, fields, object, store).await {
-                Err(BackupError::Migration(error)) if !classes_without_code.is_empty() => {
-                    return Err(BackupError::WithoutCode(error));
-                }
-                migrated => migrated?,
-            }
+        Content::Dump(dump) => {
+            // Code of that version has no outlines.
+            let is_by_name = fields != OldFields::Unknown;
+            let fields = if is_by_name { FieldMatching::ByName } else { FieldMatching::ByPosition };
+            version1::migrate_dump(dump, &saved, &migration, fields, object, store).await?
         }
+        // The first snapshot of a new cluster has no objects.
+        Content::Nothing => Content::Nothing,
     };
     Ok(snapshot)
 }
@@ -187,7 +207,7 @@ pub async fn migrate_drafts(
 ) -> Result<Tables, LoadError> {
     let (mut shared, classes) = (SharedStore::detached(), Vec::from_iter(tables.keys().cloned()));
     shared.store = store;
-    let (version, fields) = (Versions::SUPPORTED.max, FieldMatching::ByName);
+    let (version, fields) = (Versions::SUPPORTED.max, OldFields::FromOldCode);
     match migrate_tables((&shared, tables), &classes, saved, migration, version, fields, spec).await
     {
         Err(BackupError::Migration(error) | BackupError::OwnCode(error)) => Err(error),
@@ -202,28 +222,13 @@ async fn migrate_tables(
     saved: &Arc<Code>,
     migration: &Migration,
     version: Version,
-    fields: FieldMatching,
+    fields: OldFields,
     spec: &WorkerSpec,
 ) -> Result<Tables, BackupError> {
     let mut exporter = None;
     if !classes.is_empty() {
-        let start = |code: &Arc<Code>| {
-            MigratedProcess::exporter(
-                spec,
-                Arc::clone(code),
-                WorkerTables::new(store.clone(), tables.clone()),
-            )
-        };
-        let own = match fields {
-            FieldMatching::ByName => or_by_position(start(saved).await, saved, &migration.code)?,
-            FieldMatching::ByPosition => None,
-        };
-        // If the backup's own code is not used, the new code exports the objects. It then assigns
-        // the stored values to its own fields by position.
-        let process = match own {
-            Some(process) => process,
-            None => start(&migration.code).await?,
-        };
+        let old_tables = WorkerTables::new(store.clone(), tables.clone());
+        let process = start_exporter(saved, migration, fields, spec, &old_tables).await?;
         let worker = Worker::adopt(spec.clone(), process, "", Inbox::default());
         worker.set_monitor(
             &Monitor::in_memory().map_err(|error| LoadError(error.to_string()))?.into(),
@@ -238,4 +243,31 @@ async fn migrate_tables(
     migrator.finish().await?;
     tables.extend(migrator.into_process().tables.keep(&kept));
     Ok(tables)
+}
+
+/// Starts the process that exports the objects in `tables`, which the code `saved` has written.
+async fn start_exporter(
+    saved: &Arc<Code>,
+    migration: &Migration,
+    fields: OldFields,
+    spec: &WorkerSpec,
+    tables: &WorkerTables,
+) -> Result<MigratedProcess, BackupError> {
+    let new = &migration.code;
+    // The outlines describe the classes under their old names, which new code may lack after a rename.
+    let can_use_outlines = saved.has_outlines() && migration.changes.renamed.is_empty();
+    if fields == OldFields::FromOldCode {
+        let own = MigratedProcess::exporter(spec, Arc::clone(saved), tables.clone()).await;
+        if (own.is_ok() || !can_use_outlines)
+            && let Some(process) = or_by_position(own, saved, new)?
+        {
+            return Ok(process);
+        }
+    }
+    if can_use_outlines {
+        let code = Arc::new(new.with_notes_of(saved));
+        return Ok(MigratedProcess::exporter(&spec.for_conversion(), code, tables.clone()).await?);
+    }
+    // The new code exports the objects, and so assigns the stored values to its own fields by position.
+    Ok(MigratedProcess::exporter(spec, Arc::clone(new), tables.clone()).await?)
 }

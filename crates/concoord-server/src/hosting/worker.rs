@@ -63,6 +63,31 @@ impl Worker {
         Ok((code, std::mem::take(&mut process.warnings)))
     }
 
+    /// Returns the code that stored source files are with the Python and the packages of this host.
+    pub(crate) async fn inspect_stored(
+        spec: &WorkerSpec,
+        stored: &Code,
+    ) -> Result<Code, LoadError> {
+        let tables = WorkerTables::new(SharedStore::detached(), Tables::new());
+        let (_, code) = Process::start_with_any_packages(spec, stored, &tables).await?;
+        Ok(code)
+    }
+
+    /// Starts a worker with stored code, and waits until it has loaded its classes. Fails if this host
+    /// lacks the Python or the packages of that code.
+    pub(crate) async fn from_stored_code(
+        spec: WorkerSpec,
+        code: Arc<Code>,
+        default_class: &str,
+        inbox: Inbox,
+    ) -> Result<Self, LoadError> {
+        let tables = WorkerTables::new(SharedStore::detached(), Tables::new());
+        let started = Process::start_matching(&spec, &code, default_class, &tables).await;
+        let process = started.map_err(|mismatch| LoadError(mismatch.reasons))?;
+        let host = Host::new(spec, code, default_class, tables, inbox);
+        Ok(Self { _supervisor: Task::spawn(supervise(Rc::clone(&host), process)), host })
+    }
+
     /// Starts a worker with the cluster's code. `Event::Restored` follows.
     pub(crate) fn from_code(
         spec: WorkerSpec,

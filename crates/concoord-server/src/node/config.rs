@@ -99,6 +99,8 @@ pub struct ReplicaConfig {
     pub quotas: ChosenQuotas,
     /// Whether it refuses a data folder whose cluster has other members.
     pub stays_alone: bool,
+    /// What a replica that stays alone may do if the stored code of its folder no longer runs.
+    pub conversions: ConversionOptions,
     /// Whether it remains a learner until an operator promotes it.
     pub learner: bool,
     /// Whether refused connections to a peer prove that the peer is dead. This is wrong if a
@@ -115,6 +117,16 @@ pub struct ReplicaConfig {
     /// The records in Amazon Route 53 that this replica updates, if any.
     #[cfg(feature = "route53")]
     pub route53: Option<concoord_route53::Route53Spec>,
+}
+
+/// How a folder may be converted if its stored code no longer runs. By default, only a folder at rest is
+/// converted, and only to its stored source files with the present Python and packages.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ConversionOptions {
+    /// Whether the files of this host may take the place of the stored ones, if those fail.
+    pub may_use_files: bool,
+    /// Whether the calls after the last checkpoint may be repeated with the converted code.
+    pub repeats_calls: bool,
 }
 
 /// The first object of a cluster, and the worker if there is one. Other objects of built-in classes
@@ -224,6 +236,16 @@ impl WorkerSpec {
         if self.breakpoint_lock.is_some() { BREAKPOINT_MAX } else { 4 * self.apply_timeout }
     }
 
+    /// Returns the specification of a worker that takes part in a conversion. Such a worker reports fresh
+    /// outlines of its code, and exports objects by the outlines that it was given.
+    pub(crate) fn for_conversion(&self) -> Self {
+        let mut spec = self.clone();
+        for command in &mut spec.commands {
+            command.push("--converting".into());
+        }
+        spec
+    }
+
     /// The worker for Python classes, with these interpreters.
     #[must_use]
     pub fn python(pythons: &[PathBuf], classes: Vec<String>) -> Self {
@@ -283,6 +305,7 @@ impl ReplicaConfig {
             backlog_limit: None,
             quotas: ChosenQuotas::default(),
             stays_alone: false,
+            conversions: ConversionOptions::default(),
             learner: false,
             refused_is_dead: false,
             fence: None,

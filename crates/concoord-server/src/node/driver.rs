@@ -7,7 +7,9 @@
 mod durability;
 mod name_lookup;
 mod performing;
+mod restoring;
 mod startup;
+mod stored_code;
 mod worker_batch;
 
 use std::cell::RefCell;

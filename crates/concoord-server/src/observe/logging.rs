@@ -101,6 +101,23 @@ pub fn start(debug: bool, logger: Option<&str>, replica: &str) -> io::Result<Opt
     Ok(guard)
 }
 
+/// Starts logging for a command that runs a replica only for a moment: prints the texts of warnings and
+/// errors to standard error.
+///
+/// # Errors
+/// If logging has been started before.
+pub fn start_for_warnings() -> io::Result<()> {
+    let to_terminal = fmt::layer()
+        .fmt_fields(EscapedFields)
+        .with_writer(io::stderr)
+        .with_ansi(false)
+        .without_time()
+        .with_level(false)
+        .with_target(false)
+        .with_filter(LevelFilter::WARN);
+    Registry::default().with(to_terminal).try_init().map_err(io::Error::other)
+}
+
 /// Formats a record as text. It may quote clients and methods, so this escapes it, and indents its
 /// further lines, which could otherwise pass for records of their own.
 struct EscapedFields;

@@ -18,7 +18,7 @@ use super::reserve::Reserve;
 use super::storage_error::StorageError;
 use crate::date::wall_ms;
 
-const LOCK: &str = "lock";
+pub(super) const LOCK: &str = "lock";
 /// Release 2.0 refuses a folder with an unknown file. It takes this name for that of an unfinished
 /// file, and deletes it.
 pub(super) const CRASH_RECORD: &str = "lock.tmp";
@@ -218,7 +218,7 @@ impl DataFolder {
         Ok(found)
     }
 
-    fn content_of(path: &Path) -> Result<Content, StorageError> {
+    pub(super) fn content_of(path: &Path) -> Result<Content, StorageError> {
         let mut content = Content::default();
         for file in fs::read_dir(path).map_err(|error| StorageError::io(path, error))? {
             let name = file.map_err(|error| StorageError::io(path, error))?.file_name();
@@ -314,12 +314,7 @@ impl DataFolder {
 
     /// Persisted data is damaged or missing.
     pub(super) fn damaged(&self, flaw: &str) -> StorageError {
-        let text = format!(
-            ": {flaw}. To fetch the state from the peers instead, run `concoord rebuild --data-dir \
-             {}`, and start the replica again with -b. If it has no peers, restore a backup",
-            self.path.display()
-        );
-        StorageError::new(&self.path, text)
+        StorageError::damaged(&self.path, flaw)
     }
 
     pub(super) fn failed(&self, error: io::Error) -> StorageError {
@@ -386,6 +381,14 @@ fn move_file(file: &Path, folder: &Path) -> io::Result<()> {
 }
 
 impl Content {
+    /// Returns the paths of the log, the snapshots and the store.
+    pub(super) fn data_files(&self, folder: &Path) -> Vec<PathBuf> {
+        let segments = self.segments.iter().map(|number| folder.join(format!("{LOG}{number}")));
+        let snapshots =
+            self.snapshots.iter().map(|index| folder.join(format!("{SNAPSHOT}{index}")));
+        segments.chain(snapshots).chain(self.stores.iter().cloned()).collect()
+    }
+
     /// Adds a file. Returns whether a replica writes files with this name.
     fn add(&mut self, folder: &Path, name: &str) -> bool {
         if name == CRASH_RECORD {

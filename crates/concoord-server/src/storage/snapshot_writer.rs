@@ -33,7 +33,7 @@ const SYNC_BYTES: usize = 8 << 20;
 pub(super) struct SnapshotWriter {
     folder: Arc<DataFolder>,
     store: Store,
-    metadata: SnapshotMetadata,
+    owner: FolderOwner,
     log_writer: Sender<ToLogWriter>,
     events: UnboundedSender<StorageEvent>,
     stopping: Arc<AtomicBool>,
@@ -50,14 +50,8 @@ impl SnapshotWriter {
         events: UnboundedSender<StorageEvent>,
         stopping: Arc<AtomicBool>,
     ) -> Self {
-        let metadata = SnapshotMetadata {
-            class: owner.class.clone(),
-            // Only backups need these. In a data folder, the state contains them.
-            cluster: None,
-            recovery_epoch: 0,
-            written_ms: 0,
-        };
-        Self { folder, store, metadata, log_writer, events, stopping, pending: VecDeque::new() }
+        let owner = owner.clone();
+        Self { folder, store, owner, log_writer, events, stopping, pending: VecDeque::new() }
     }
 
     /// Serves requests until the log writer has ended.
@@ -119,23 +113,8 @@ impl SnapshotWriter {
     }
 
     fn write(&self, snapshot: &Snapshot) -> io::Result<()> {
-        self.folder.reserve.lend(is_full, || self.try_write(snapshot))
-    }
-
-    fn try_write(&self, snapshot: &Snapshot) -> io::Result<()> {
-        if let Some(checkpoint) = snapshot.as_checkpoint() {
-            return commit(&self.store, &checkpoint).map(drop).map_err(|error| match error {
-                StoreError::Full(_) => Errno::NOSPC.into(),
-                StoreError::Damaged(_) | StoreError::Failed(_) => io::Error::other(error),
-            });
-        }
-        let metadata = SnapshotMetadata { written_ms: wall_ms(), ..self.metadata.clone() };
-        write_whole(&self.folder.snapshot(snapshot.index), Kind::Snapshot, |file| {
-            let mut to =
-                BufWriter::new(SyncedRegularly { file, stopping: &self.stopping, unsynced: 0 });
-            snapshot_file::write(&metadata, snapshot, &mut to)?;
-            to.flush()
-        })
+        let Self { folder, store, owner, stopping, .. } = self;
+        folder.reserve.lend(is_full, || write_snapshot(folder, store, owner, snapshot, stopping))
     }
 
     /// Deletes the snapshots before `index`, and then the log entries that they cover. In this
@@ -160,6 +139,34 @@ impl SnapshotWriter {
         // If the log writer has ended, it has reported the reason.
         drop(self.log_writer.send(message));
     }
+}
+
+/// Persists a snapshot: as the checkpoint of the store if it has tables, and otherwise as a file.
+pub(super) fn write_snapshot(
+    folder: &DataFolder,
+    store: &Store,
+    owner: &FolderOwner,
+    snapshot: &Snapshot,
+    stopping: &AtomicBool,
+) -> io::Result<()> {
+    if let Some(checkpoint) = snapshot.as_checkpoint() {
+        return commit(store, &checkpoint).map(drop).map_err(|error| match error {
+            StoreError::Full(_) => Errno::NOSPC.into(),
+            StoreError::Damaged(_) | StoreError::Failed(_) => io::Error::other(error),
+        });
+    }
+    let metadata = SnapshotMetadata {
+        class: owner.class.clone(),
+        // Only backups need these two. In a data folder, the state contains them.
+        cluster: None,
+        recovery_epoch: 0,
+        written_ms: wall_ms(),
+    };
+    write_whole(&folder.snapshot(snapshot.index), Kind::Snapshot, |file| {
+        let mut to = BufWriter::new(SyncedRegularly { file, stopping, unsynced: 0 });
+        snapshot_file::write(&metadata, snapshot, &mut to)?;
+        to.flush()
+    })
 }
 
 fn delete_snapshots_before(folder: &DataFolder, index: u64) -> io::Result<()> {

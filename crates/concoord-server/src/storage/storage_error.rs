@@ -6,13 +6,46 @@ use std::path::Path;
 
 /// Why a data folder can't be used, and what to do.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct StorageError(pub(super) String);
+#[error("{message}")]
+pub struct StorageError {
+    pub(super) message: String,
+    /// What is damaged or missing, if that is the reason.
+    flaw: Option<String>,
+}
 
 impl StorageError {
     /// `text` follows the path of the file or folder: ` is in use` or `: a file is missing`.
     pub(crate) fn new(path: &Path, text: impl Display) -> Self {
-        Self(format!("{}{text}", path.display()))
+        Self { message: format!("{}{text}", path.display()), flaw: None }
+    }
+
+    /// Persisted data is damaged or missing.
+    pub(super) fn damaged(folder: &Path, flaw: &str) -> Self {
+        let text = format!(
+            ": {flaw}. To fetch the state from the peers instead, run `concoord rebuild --data-dir \
+             {}`, and start the replica again with -b. If it has no peers, restore a backup",
+            folder.display()
+        );
+        Self { flaw: Some(flaw.into()), ..Self::new(folder, text) }
+    }
+
+    /// Returns whether persisted data is damaged or missing.
+    #[must_use]
+    pub const fn is_damage(&self) -> bool {
+        self.flaw.is_some()
+    }
+
+    /// Words the advice about damage for a folder of `concoord.open`, which has no peers.
+    pub(crate) fn for_folder(self, folder: &Path) -> Self {
+        let Some(flaw) = &self.flaw else { return self };
+        let message = format!(
+            "{} is damaged: {flaw}. A copy that was made while the folder was open can be damaged, too. \
+             `concoord restore BACKUP -b {} --replace` restores a backup, and keeps the damaged files. \
+             The subfolder concoord-open may have backups",
+            folder.display(),
+            shell_word(folder)
+        );
+        Self { message, ..self }
     }
 
     pub(super) fn io(path: &Path, error: io::Error) -> Self {
@@ -40,4 +73,14 @@ impl StorageError {
         );
         Self::new(folder, text)
     }
+}
+
+/// Returns a path as one word of a shell command, for advice that users copy.
+#[must_use]
+pub fn shell_word(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    if text.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it)) {
+        return text.into();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
 }

@@ -14,10 +14,13 @@ from concoord._concoord import run
 from concoord.exception import FolderError
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from concoord._base.place import BootOption
 
 _EXIT_USAGE = 2
 _EXIT_UNREACHABLE = 5
+_EXIT_NOT_READY = 9
 _EXIT_STORAGE = 10
 _TIMEOUT_SECONDS = 60
 
@@ -31,19 +34,49 @@ def run_with_folder(arguments: list[str], boot: BootOption) -> int:
     folder = folder_in(boot.value)
     if folder is None:
         return _run_with_name(arguments, trimmed(boot.value))
+    command = [word.lower() for word in arguments[1:3]]
+    # The slash keeps the command from trimming a name that really ends with a blank.
+    with_path = boot.replaced(arguments, f"{_path(folder).resolve()}/")
+    # These two commands work on the closed folder, and may have to create or repair it first.
+    if command[0] == "restore" or "--repeat-calls" in arguments:
+        return run(with_path, sys.executable)
     if not _has_data(folder):
         state = "has no data of ConCoord" if os.path.exists(_path(folder)) else "does not exist"  # noqa: PTH110 - never raises
         _complain(f"the folder {folder!r} {state}: name a folder that `concoord.open` has created")
         return _EXIT_USAGE
+    if command[0] == "export" or command == ["snapshot", "save"]:
+        return _read(arguments, boot, with_path)
+    drops_values = command[0] == "upgrade" and "--drop-values" in arguments
+    options = [f"--backups={_path(folder) / OWN_FOLDER}"] if drops_values else []
+    return _run_beside_replica(arguments, boot, options=options)
+
+
+def _read(arguments: list[str], boot: BootOption, with_path: list[str]) -> int:
+    """Run a command that only reads. A closed folder at rest needs no replica for that."""
+    if "--last-checkpoint" in arguments:
+        return run(with_path, sys.executable)
+    after_boot = boot.index + 1
+    code = run([*with_path[:after_boot], "--if-at-rest", *with_path[after_boot:]], sys.executable)
+    if code != _EXIT_NOT_READY:
+        return code
+    advice = "\nTo read the folder without its last calls, add --last-checkpoint."
+    return _run_beside_replica(arguments, boot, advice=advice)
+
+
+def _run_beside_replica(
+    arguments: list[str], boot: BootOption, options: Sequence[str] = (), advice: str = ""
+) -> int:
+    """Open the folder, and run a command with further `options` against its replica.
+
+    If the folder can't be opened, `advice` follows the reason.
+    """
     try:
         address = address_for(boot.value)
     except FolderError as error:
-        _complain(str(error))
+        _complain(f"{error}{advice}")
         return _EXIT_STORAGE
-    replaced = list(arguments)
-    replaced[boot.index] = boot.prefix + address
-    if arguments[1].lower() == "upgrade" and "--drop-values" in arguments:
-        replaced.insert(2, f"--backups={_path(folder) / OWN_FOLDER}")
+    replaced = boot.replaced(arguments, address)
+    replaced[2:2] = options
     try:
         return run(replaced, sys.executable)
     finally:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
-import re
 import signal
 import sys
 from pathlib import Path
@@ -37,18 +37,6 @@ that no unwanted object of a user's class appears.
 """
 
 _STARTS_MAX = 5
-_REASON = re.compile(rb"^concoord: ", re.MULTILINE)
-"""Matches the start of the line in which the `concoord` command explains why it failed."""
-
-_REPLICA_ADVICE = (
-    "install it, or name a Python that has it with --python. When you restore a backup, "
-    "`-o MODULE` migrates it to your local code instead."
-)
-_FOLDER_ADVICE = (
-    "install it again. To switch to other versions after that, save a backup with `concoord "
-    "snapshot save FILE -b FOLDER`, install the other versions, and run `concoord snapshot restore "
-    "FILE -o MODULE --data-dir FOLDER --replace --no-serve`."
-)
 
 _FOR_OTHER_SERVICES = ("CONCOORD_KEY_FILE", "NOTIFY_SOCKET")
 """The environment variables that child processes must not inherit.
@@ -84,6 +72,7 @@ class Launcher:
         """Start the folder's replica and wait until it serves, unless one is running or starting.
 
         `classes` are the classes that a new folder hosts. An existing folder keeps its stored code.
+        If that code no longer imports, and `classes` are given, the folder gets the present files.
         """
         for _ in range(_STARTS_MAX):
             with self._folder.file(REPLICA) as lock:
@@ -92,13 +81,9 @@ class Launcher:
                 logged = self._start_replica(lock, classes)
             if logged is None:
                 return
-            # If the replica has logged a reason for its exit, give up. Otherwise it was killed, so
-            # try again.
-            if _REASON.search(logged):
-                break
-        reason = shown(_REASON.sub(b"", logged or b"")).strip()
+        # The replica has given no reason for its exit, so it was killed or Python has failed.
+        reason = shown(logged or b"").strip()
         reason = reason or f"its replica was killed during each of {_STARTS_MAX} attempts to start"
-        reason = reason.replace(_REPLICA_ADVICE, _FOLDER_ADVICE)
         raise FolderError(f"{self._folder.path} can't be opened: {reason}")
 
     def run(self, command: Sequence[str], follow: Callable[[bytes], None] | None = None) -> Output:
@@ -122,11 +107,16 @@ class Launcher:
             return Output(result.decode(), notes.read().decode(errors="replace"))
 
     def _start_replica(self, lock: PrivateFile, classes: Sequence[str]) -> bytes | None:
-        """Start the replica. Return `None` once it serves, or its log if it exits before that."""
+        """Start the replica. Return `None` once it serves, or its log if it dies before that.
+
+        Raise `FolderError` if the replica refuses to start.
+        """
         self._folder.check_path()
         self._folder.check_no_other_replica()
         command = ["replica", "--alone", "--data-dir", str(self._folder.path)]
-        command += ["--advertise", self._folder.address]
+        command += ["--advertise", self._folder.address, "--json-failure"]
+        if classes:
+            command.append("--convert-to-files")
         if not (self._folder.path / "identity").exists():
             command += ["--packages", "patch"]
         for name in dict.fromkeys([_DEFAULT_CLASS, *classes, *READY_MADE]):
@@ -136,7 +126,11 @@ class Launcher:
             self._spawn(command, lock, output.writer, log)
             lock.close()
             output.writer.close()
-            if _read(output.reader, until=b"\n"):
+            line = _read(output.reader, until=b"\n")
+            if line.startswith(b"{") and line.endswith(b"\n"):
+                reason = json.loads(line)["error"]
+                raise FolderError(f"{self._folder.path} can't be opened: {reason}")
+            if line:
                 return None
             return os.pread(log.descriptor, 1 << 20, start)
 

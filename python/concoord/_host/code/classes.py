@@ -335,13 +335,12 @@ class Classes(dict[str, HostedClass]):
         of_absent = [it for hosted in self.values() if hosted.absent for it in hosted.key_readers]
         protect_parents(of_absent, readers)
 
-    def for_export(self, name: str) -> Classes:
+    def for_export(self, name: str, absent: AbsentClass | None) -> Classes:
         """Return the classes with which the records of a class can be loaded for an upgrade.
 
-        For an absent class, this replaces the imported modules by those that the class last had. So
-        only the forked process of an export may call it.
+        If the class is `absent` in the old code, this replaces the imported modules by those that
+        the class last had. So only the forked process of an export may call it.
         """
-        absent = self[name].absent
         if absent is None:
             return self
         self._importer.uninstall()

@@ -10,6 +10,8 @@ import json
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypedDict
 
+from concoord._base import code_notes
+
 if TYPE_CHECKING:
     from typing_extensions import NotRequired
 
@@ -46,6 +48,10 @@ class Installed(NamedTuple):
         """Read the description from a file."""
         fields = json.loads(Path(path).read_bytes())
         fields["sources"] = {file: it.encode("latin-1") for file, it in fields["sources"].items()}
+        # No worker describes the indexes of code that no longer runs, but its outlines do.
+        if fields["indexes"] is None and (outlines := code_notes.outlines_in(fields["sources"])):
+            hosted = (it for outline in outlines for it in outline["hosted"].items())
+            fields["indexes"] = {name: outline["indexes"] for name, outline in hosted}
         return cls(**fields)
 
     def name_before(self, name: str) -> str | None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copyreg
 import enum
 import functools
 from types import FunctionType
@@ -11,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 from concoord._base import rules
 from concoord._concoord import Definitions
 from concoord._host.migration.by_name import (
-    Format,
     Names,
     load_definition,
     load_export,
@@ -23,17 +21,12 @@ from concoord._host.migration.by_name import (
     load_state,
     load_tuple,
 )
+from concoord._host.migration.outlines import form_of, has_own_format
 from concoord._host.migration.rollback import Direction, load_renamed, with_defaults
 from concoord._host.runtime.determinism import stores_functions
 from concoord._host.state import functions, pickling, sentinels
 from concoord._values import former_names
-from concoord._values.kinds import (
-    fields_of,
-    is_generated,
-    is_hashed_by_fields,
-    is_model,
-    is_named_tuple,
-)
+from concoord._values.kinds import fields_of, is_hashed_by_fields
 from concoord.standin import Record, Row
 
 if TYPE_CHECKING:
@@ -147,22 +140,12 @@ def _is_hashed_by_address(keys: list[Any]) -> bool:
 def _reducer_of(cls: Any) -> Callable[[Any], Any] | None:
     if issubclass(cls, enum.Enum):
         return _reduce_member
-    has_own_format = (
-        (cls.__reduce_ex__, cls.__reduce__) != (object.__reduce_ex__, object.__reduce__)
-        or cls in copyreg.dispatch_table
-        or cls.__module__ in {"builtins", "pickle"}
-        or issubclass(cls, (type, list, dict))
-    )
-    if has_own_format:
+    if has_own_format(cls):
         return None
-    if is_named_tuple(cls):
+    form = form_of(cls)
+    if form == "TUPLE":
         return _reduce_tuple
-    form = Format.ATTRIBUTES
-    if is_model(cls):
-        form = Format.MODEL
-    elif is_generated(cls, "__getstate__"):
-        form = Format.POSITIONS
-    return functools.partial(_reduce_object, form.name, tuple(fields_of(cls) or ()))
+    return functools.partial(_reduce_object, form, tuple(fields_of(cls) or ()))
 
 
 def _reduce_member(member: Any) -> Any:

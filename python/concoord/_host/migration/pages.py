@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from concoord._host.code.classes import Classes
+    from concoord._host.migration.by_outline import OutlinedCode
 
 
 class StoredRecord(TypedDict):
@@ -135,15 +136,34 @@ class _Exported(NamedTuple):
 
 
 def export_page(
-    classes: Classes, page: StoredPage, renamed: dict[str, str], direction: Direction
+    classes: Classes,
+    page: StoredPage,
+    renamed: dict[str, str],
+    direction: Direction,
+    outlined: OutlinedCode | None,
 ) -> bytes:
-    """Load a page of records with the old code, and pickle it for the worker with the new code."""
+    """Load a page of records with the old code, and pickle it for the worker with the new code.
+
+    In a conversion, `classes` are the new code, and `outlined` stands in for the old code.
+    """
     class_name = page["class_name"]
     hosted = classes[class_name]
     export = Export({classes[old].cls: new for old, new in renamed.items()}, direction)
 
+    earlier = outlined.earlier(class_name) if outlined else Earlier.of(hosted)
+
+    def exported_by_outline(old: OutlinedCode, name: str, record: StoredRecord) -> _Exported:
+        # The new class's snapshot hooks must not see the old state, so the record stays a tuple.
+        value = old.loads(record["value"], f"the {hosted.cls.__name__} object {name!r:.200}")
+        instance, _waits, _sessions_seen, *extra_records = value
+        lacked = old.lacked_attributes(class_name, instance)
+        number = extra_records[0].get("migration", 0) if extra_records else 0
+        return _Exported(record["version"], export.dumps_record(value), lacked, number)
+
     def exported(name: str, record: StoredRecord) -> _Exported:
         with determinism.Apart(), Separate(name):
+            if outlined:
+                return exported_by_outline(outlined, name, record)
             contents = hosted.format.from_value(name, pickle.loads(record["value"]))  # noqa: S301 - a replica wrote this pickle, not a client
             pickled = export.dumps_record(hosted.format.to_value(contents))
             lacked: set[Any] = lacked_attributes(contents.instance)
@@ -156,7 +176,12 @@ def export_page(
         if item["record"] is None or item["attribute"] is None:
             return None
         with determinism.Apart(), Separate(item["name"]):
-            pair = pickle.loads(item["record"]["value"])  # noqa: S301 - a replica wrote this pickle, not a client
+            pickled = item["record"]["value"]
+            if outlined:
+                owner = f"the {hosted.cls.__name__} object {item['name']!r:.200}"
+                pair = outlined.loads(pickled, f"an item of {owner}")
+            else:
+                pair = pickle.loads(pickled)  # noqa: S301 - a replica wrote this pickle, not a client
             return item["record"]["version"], item["attribute"].decode(), export.dumps_record(pair)
 
     objects = [
@@ -164,7 +189,7 @@ def export_page(
     ]
     items = [(it["name"], it["head"], it["sort_key"], exported_item(it)) for it in page["items"]]
     parts = renamed.get(class_name, class_name), page["header"], objects, items, page["is_last"]
-    return pickle.dumps((parts, export.definitions(), direction, Earlier.of(hosted)))
+    return pickle.dumps((parts, export.definitions(), direction, earlier))
 
 
 def migrate_page(classes: Classes, pipe: int, upgrade: Upgrade) -> MigratedPage:

@@ -41,7 +41,7 @@ struct Line {
 
 impl Saved {
     pub(crate) fn of(source: Source) -> Result<Self, Failure> {
-        let Source { file, backup, name } = &source;
+        let Source { file, backup, name, .. } = &source;
         if !backup.classes_without_code.is_empty() {
             return Err(Failure::failed(format!(
                 "{name} has format 1 and no code: restore it, and export the cluster"

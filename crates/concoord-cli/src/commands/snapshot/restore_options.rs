@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use crate::commands::jobs;
 use crate::exit::Failure;
-use crate::output::{note, say};
+use crate::output::note;
 use crate::text::time::utc;
 
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
@@ -26,6 +26,11 @@ pub(crate) struct RestoreOptions {
 }
 
 impl RestoreOptions {
+    /// Returns the options of `concoord restore`.
+    pub(crate) const fn for_folder(pause_jobs: bool) -> Self {
+        Self { replace: false, no_serve: true, pause_jobs }
+    }
+
     /// Fails if an option needs a data folder, and the replica has none, or if the queues can't pause.
     pub(crate) fn check(self, config: &ReplicaConfig) -> Result<(), Failure> {
         if (self.replace || self.no_serve) && config.data_dir.is_none() {
@@ -90,12 +95,3 @@ impl RestoreOptions {
 
 /// It blocks. If it fails, the replica must stop.
 pub(crate) type LastStep = Box<dyn FnOnce() -> Result<(), Failure> + Send>;
-
-/// Reports the end of `--no-serve`.
-pub(crate) fn report_restored(is_complete: bool) -> Result<(), Failure> {
-    if !is_complete {
-        return Err(Failure::failed("the restore was interrupted: repeat it with --replace"));
-    }
-    say("The backup is restored. Start `concoord replica` with this data folder.");
-    Ok(())
-}

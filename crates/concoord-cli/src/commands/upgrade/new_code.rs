@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use concoord_protocol::code::{Code, RUN_MIGRATIONS};
+use concoord_protocol::code::Code;
+use concoord_protocol::code_notes::{OUTLINES, RUN_MIGRATIONS};
 use concoord_protocol::fingerprint::{Fingerprint, UNRECORDED};
 use concoord_server::hosting::local_code;
 use concoord_server::hosting::next_code::{self, Findings, Installed};
@@ -176,6 +177,8 @@ fn part_of(code: &Code, is_wanted: impl Fn(&str) -> bool) -> Result<Code, Failur
 }
 
 fn is_one_of(name: &str, parts: &[&str]) -> bool {
+    // The outline of a module goes with that module.
+    let name = name.strip_prefix(OUTLINES).unwrap_or(name);
     parts.iter().any(|part| name.replace('.', "/").starts_with(part))
 }
 

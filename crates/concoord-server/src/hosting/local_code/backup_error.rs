@@ -37,7 +37,7 @@ pub(crate) fn or_by_position<T>(
     match result {
         Ok(value) => Ok(Some(value)),
         // The same source files define the same fields.
-        Err(error) if saved.sources == local.sources => {
+        Err(error) if saved.python_files() == local.python_files() => {
             tracing::warn!(
                 "the backup's own code does not run here, so its values are read by position. They \
                  are right only if no package has changed a dataclass, named tuple or enum: {error}"

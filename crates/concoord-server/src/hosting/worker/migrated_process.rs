@@ -74,7 +74,7 @@ impl MigratedProcess {
         code: Arc<Code>,
         tables: WorkerTables,
     ) -> Result<Self, LoadError> {
-        let process = Process::start_with_any_packages(spec, &code, &tables).await?;
+        let (process, _) = Process::start_with_any_packages(spec, &code, &tables).await?;
         Ok(Self { process, code, tables, dump: None })
     }
 

@@ -45,6 +45,26 @@ const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_millis(500);
 #[error("{0}")]
 pub struct LoadError(pub(crate) String);
 
+/// Why no Python of this host can run some code.
+pub(super) struct Mismatch {
+    /// A line for each Python.
+    pub(super) reasons: String,
+    /// Whether one of the Pythons only has other patch releases of packages.
+    differs_by_patches: bool,
+}
+
+impl Mismatch {
+    fn with_advice(self) -> LoadError {
+        let mut text = self.reasons;
+        text += "\nIf a version or package is missing, install it, or name a Python that has it with \
+                 --python.";
+        if self.differs_by_patches {
+            text += "\nA cluster accepts other patch releases after an upgrade with `--packages patch`.";
+        }
+        LoadError(text)
+    }
+}
+
 /// Reads the next message of the worker.
 pub(super) async fn next(reader: &mut Reader<OwnedReadHalf>) -> Result<FromWorker, ReadError> {
     loop {
@@ -88,13 +108,25 @@ impl Process {
         Ok((process, code))
     }
 
-    /// Starts the first Python that has the version and the packages which this code needs.
+    /// Starts the first Python that has the version and the packages which this code needs. If there is
+    /// none, the error advises the operator of a replica.
     pub(super) async fn start(
         spec: &WorkerSpec,
         code: &Code,
         default_class: &str,
         tables: &WorkerTables,
     ) -> Result<Self, LoadError> {
+        let started = Self::start_matching(spec, code, default_class, tables).await;
+        started.map_err(Mismatch::with_advice)
+    }
+
+    /// Does what [`Process::start`] does, but leaves the advice to the caller.
+    pub(super) async fn start_matching(
+        spec: &WorkerSpec,
+        code: &Code,
+        default_class: &str,
+        tables: &WorkerTables,
+    ) -> Result<Self, Mismatch> {
         let needed = &code.fingerprint;
         let mut reasons = Vec::new();
         let mut differs_by_patches = false;
@@ -121,17 +153,7 @@ impl Process {
             };
             reasons.push(format!("{} can't run the code: {reason}", program(command)));
         }
-        // `_client/folder/launcher.py` replaces the text after "missing, " by advice for a folder.
-        let advice = "If a version or package is missing, install it, or name a Python that has it \
-                      with --python. When you restore a backup, `-o MODULE` migrates it to your \
-                      local code instead.";
-        reasons.push(advice.into());
-        if differs_by_patches {
-            let advice = "A cluster accepts other patch releases after an upgrade with \
-                          `--packages patch`. `snapshot restore` has that option, too.";
-            reasons.push(advice.into());
-        }
-        Err(LoadError(reasons.join("\n")))
+        Err(Mismatch { reasons: reasons.join("\n"), differs_by_patches })
     }
 
     /// Returns a state of this code as [`ToWorker::Export`] writes it. Uses the first Python that
@@ -160,18 +182,19 @@ impl Process {
         Err(LoadError(reasons.join("\n")))
     }
 
-    /// Starts the first Python that can load the code, whatever versions it has.
+    /// Starts the first Python that can load the code, whatever versions it has. Also returns the code
+    /// with the fingerprint of that Python.
     pub(super) async fn start_with_any_packages(
         spec: &WorkerSpec,
         code: &Code,
         tables: &WorkerTables,
-    ) -> Result<Self, LoadError> {
+    ) -> Result<(Self, Code), LoadError> {
         let mut reasons = Vec::new();
         for command in &spec.commands {
             match start(command, (code.classes(), Some(code.sources.clone())), "", spec, tables)
                 .await
             {
-                Ok((process, _)) => return Ok(process),
+                Ok(started) => return Ok(started),
                 Err(reason) => reasons.push(format!("{}: {reason}", program(command))),
             }
         }

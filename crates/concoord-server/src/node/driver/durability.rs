@@ -43,7 +43,11 @@ impl Disk {
         };
         let owner =
             FolderOwner { class: config.object.class.clone(), witness: config.object.witness };
-        let (storage, recovered) = Storage::open(folder, owner)?;
+        let mut opened = Storage::open(folder, owner);
+        if config.stays_alone {
+            opened = opened.map_err(|error| error.for_folder(folder));
+        }
+        let (storage, recovered) = opened?;
         drop(unlocked_tx.send(storage.unlocked()));
         self.storage = Some(storage);
         Ok(recovered)

@@ -2,26 +2,29 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-use concoord_core::format::durable::{Recovered, Snapshot};
+use concoord_core::format::durable::Recovered;
 use concoord_core::replica::{Config, Event, Hosting, QuotaConfig, Rejoin, Replica};
 use concoord_protocol::address::Address;
 use concoord_protocol::code::Code;
+use concoord_protocol::quota::PerQuota;
 use concoord_protocol::view::Member;
 
 use super::Driver;
 use super::durability::{Disk, random};
 use super::name_lookup::look_up;
+use super::restoring::{HAS_OTHER_MEMBERS, Restored, Restoring};
+use super::stored_code::OpenedFolder;
 use super::worker_batch::WorkerBatch;
 use crate::archiver::Archiver;
 use crate::fail_point::maybe_abort;
-use crate::history::HistoryReaders;
+use crate::history::{History, HistoryReaders};
 use crate::hosting::local_code;
 use crate::hosting::monitor::Monitor;
+use crate::hosting::worker::Worker;
 use crate::hosting::worker_switch::WorkerSwitch;
 use crate::net::endpoint::Endpoint;
 use crate::node::config::{
@@ -35,14 +38,8 @@ use crate::node::replica_handle::ReplicaHandle;
 use crate::node::run_error::RunError;
 use crate::node::test_clock::TestClock;
 use crate::observe::metrics::Metrics;
-use crate::storage::{Aside, StoreThread, set_aside, stored_class, was_rebuilt};
+use crate::storage::{StoreThread, stored_class, was_rebuilt};
 use crate::task::Task;
-
-const FOLDER_IN_USE: &str = "the data folder holds a replica already: add --replace, name an empty \
-                             one with --data-dir, or start that replica with `concoord replica`";
-
-const HAS_OTHER_MEMBERS: &str = "the data folder belongs to a cluster with other members: start it \
-                                 with `concoord replica`, and give programs the addresses";
 
 impl Driver {
     pub(super) async fn start(
@@ -56,17 +53,9 @@ impl Driver {
         // The tasks that start here post events, which the first turn handles.
         let inbox = Inbox::default();
         let has_cluster = backup.is_none() && knows_cluster(config, &bootstrap);
-        let (hosting, worker) = local_code::load(&config.object, has_cluster, &inbox).await?;
-        let local_code = Arc::clone(&hosting.code);
-        let aside = make_room(config, backup.as_ref())?;
         let is_first = disk.storage.is_none();
-        let recovered = disk.open(config)?;
-        if recovered.is_some() && backup.is_some() {
-            return Err(RunError::Stopped(FOLDER_IN_USE.into()));
-        }
-        let history = disk.start_history(config)?;
-        let store = disk.start_store(history.as_deref(), config.disk_margin, &inbox)?;
-        let restore = restore(backup, aside, config, &local_code, &store).await?;
+        let Loaded { hosting, worker, local_code, recovered, restored, history, store } =
+            Loaded::open(config, disk, backup, has_cluster, &inbox).await?;
         if let (Some(storage), None) = (&disk.storage, &recovered) {
             // If this replica has discarded its state, it must join its cluster again, not create another.
             bootstrap.extend_from_slice(storage.rejoin());
@@ -76,8 +65,11 @@ impl Driver {
         }
         let member = Member { process: process.clone(), ..own_member(endpoint, config, disk)? };
         let core = Config { keeps_history: history.is_some(), ..core_config(config, member)? };
-        let core = Config { bootstrap, greeted_by, restore, ..core };
-        let replica = create_replica(core, hosting, recovered, config.join_names.is_some())?;
+        let core = Config { bootstrap, greeted_by, ..core };
+        let replica = match restored {
+            Some(restored) => restored_replica(core, hosting, restored),
+            None => create_replica(core, hosting, recovered, config.join_names.is_some())?,
+        };
         // This comes before the first tick, at which it might continue without the others.
         check_stays_alone(config, disk, &replica)?;
         if is_first {
@@ -124,6 +116,53 @@ impl Driver {
             _name_lookup: lookup,
             _fencing: fencing,
         })
+    }
+}
+
+/// The code and the data with which a replica starts.
+struct Loaded {
+    hosting: Hosting,
+    worker: Option<Worker>,
+    /// The code in the files of this host, if `-o` names any.
+    local_code: Arc<Code>,
+    recovered: Option<Recovered>,
+    restored: Option<Restored>,
+    history: Option<Rc<History>>,
+    store: StoreThread,
+}
+
+impl Loaded {
+    /// Loads the classes, opens the data folder, and imports the backup if there is one.
+    async fn open(
+        config: &ReplicaConfig,
+        disk: &mut Disk,
+        backup: Option<Backup>,
+        has_cluster: bool,
+        inbox: &Inbox,
+    ) -> Result<Self, RunError> {
+        let (mut hosting, mut worker) =
+            local_code::load(&config.object, has_cluster, inbox).await?;
+        let local_code = Arc::clone(&hosting.code);
+        let restoring = match backup {
+            Some(backup) => Some(Restoring::begin(backup, &local_code, config).await?),
+            None => None,
+        };
+        let mut recovered = disk.open(config)?;
+        let history = disk.start_history(config)?;
+        let store = disk.start_store(history.as_deref(), config.disk_margin, inbox)?;
+        let restored = match restoring {
+            Some(it) => Some(it.finish(recovered.take(), config, &store.shared).await?),
+            None => None,
+        };
+        if let Some(recovered) = recovered.as_mut().filter(|_| config.stays_alone) {
+            let folder =
+                OpenedFolder { config, storage: disk.storage(), store: &store.shared, inbox };
+            if let Some(started) = folder.start_worker(recovered).await? {
+                hosting.code = Arc::clone(started.code());
+                worker = Some(started);
+            }
+        }
+        Ok(Self { hosting, worker, local_code, recovered, restored, history, store })
     }
 }
 
@@ -181,39 +220,6 @@ fn knows_cluster(config: &ReplicaConfig, bootstrap: &[Address]) -> bool {
         || config.data_dir.as_deref().and_then(stored_class).is_some()
 }
 
-/// Sets the content of the data folder aside, if the backup replaces it. Returns where it is now.
-fn make_room(config: &ReplicaConfig, backup: Option<&Backup>) -> Result<Option<PathBuf>, RunError> {
-    let folder = config.data_dir.as_deref().filter(|_| backup.is_some_and(|it| it.replace));
-    let used = folder.filter(|it| it.read_dir().is_ok_and(|mut files| files.next().is_some()));
-    let Some(folder) = used else { return Ok(None) };
-    let aside = set_aside(folder, Aside::Replaced)?;
-    tracing::info!("the content of {} is now in {}", folder.display(), aside.display());
-    Ok(Some(aside))
-}
-
-/// Returns the state of a backup, with its tables in the store. `aside` has the data that it replaces.
-async fn restore(
-    backup: Option<Backup>,
-    aside: Option<PathBuf>,
-    config: &ReplicaConfig,
-    local_code: &Code,
-    store: &StoreThread,
-) -> Result<Option<Snapshot>, RunError> {
-    let Some(backup) = backup else { return Ok(None) };
-    let migrated = local_code::migrate_backup(backup, &config.object, local_code, &store.shared);
-    migrated.await.map(Some).map_err(|error| {
-        RunError::Stopped(match aside {
-            Some(aside) => format!(
-                "{error}\nThe earlier data is in {}. To go back, delete everything in the data \
-                 folder except such folders of earlier data. Then move the content of this one \
-                 into the data folder",
-                aside.display()
-            ),
-            None => error.to_string(),
-        })
-    })
-}
-
 /// A founder can only join if it has no class, or if its folder or its archive has had a cluster.
 fn must_join_founders(config: &ReplicaConfig, hosting: &Hosting) -> bool {
     let has_class =
@@ -238,6 +244,17 @@ fn create_replica(
     }
     let replica = Replica::new(config, hosting);
     Ok(if joining { replica.joining() } else { replica })
+}
+
+/// Creates the replica that starts a cluster from a backup.
+fn restored_replica(mut config: Config, hosting: Hosting, restored: Restored) -> Replica {
+    config.restore = Some(restored.snapshot);
+    let Some(kept) = restored.kept else { return Replica::new(config, hosting) };
+    if let Some(quotas) = kept.quotas {
+        config.quotas.chosen =
+            PerQuota { stored: Some(quotas.stored), memory: Some(quotas.memory) };
+    }
+    Replica::new(config, hosting).with_cluster_id(kept.cluster)
 }
 
 /// Returns the configuration of the core, without replicas to join and without a state to restore.

@@ -37,7 +37,9 @@ fn open_as(
     let until = Instant::now() + TIMEOUT;
     loop {
         match Storage::open(folder, owner.clone()) {
-            Err(StorageError(text)) if text.contains(&in_use) && Instant::now() < until => {
+            Err(StorageError { message: text, .. })
+                if text.contains(&in_use) && Instant::now() < until =>
+            {
                 std::thread::yield_now();
             }
             result => return result,

@@ -1,0 +1,71 @@
+//! Examines the log that follows the last checkpoint of a stopped replica.
+//!
+//! A data folder is *at rest* if that part of the log has no calls. The checkpoint then has all data,
+//! so the folder can be read and converted without the code that has written it.
+
+use concoord_protocol::operation::Operation;
+use concoord_protocol::view::Change;
+
+use crate::error::FatalError;
+use crate::format::durable::{RecordKind, Recovered};
+use crate::format::entry::{Command, unpack};
+use crate::raft::Recovery;
+
+/// What the log contains after the last checkpoint, whether it is committed or not.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogTail {
+    /// The number of calls. Timers and the ends of sessions don't count, because no client got an
+    /// answer from them. Neither do requests for an upgrade, which change no object by themselves.
+    pub calls: u64,
+    /// Whether an entry commits an upgrade. Later calls have then run other code than the checkpoint has.
+    pub commits_upgrade: bool,
+    /// Whether an entry adds a member, which the view of the checkpoint lacks.
+    pub adds_member: bool,
+    /// No entry has a higher index.
+    pub last_index: u64,
+    /// No entry or vote has a higher term.
+    pub last_term: u64,
+}
+
+impl LogTail {
+    /// Examines the persisted data of a replica.
+    ///
+    /// # Errors
+    /// If the records form no valid log.
+    pub fn of(recovered: &Recovered) -> Result<Self, FatalError> {
+        let checkpoint = &recovered.snapshot;
+        let mut tail =
+            Self { last_index: checkpoint.index, last_term: checkpoint.term, ..Self::default() };
+        for record in &recovered.records {
+            tail.last_index = tail.last_index.max(record.index);
+            tail.last_term = tail.last_term.max(record.term);
+            if record.kind == RecordKind::Change && record.index > checkpoint.index {
+                let change = postcard::from_bytes(&record.payload);
+                tail.adds_member |= matches!(change, Ok(Change::Add(_)));
+            }
+        }
+        let (recovery, _) = Recovery::new(recovered.clone())?;
+        for entry in recovery.packed_commands() {
+            match unpack(entry) {
+                Ok((_, commands)) => commands.iter().for_each(|command| tail.add(command)),
+                // A later release has written this entry, and it may contain a call.
+                Err(_) => tail.calls += 1,
+            }
+        }
+        Ok(tail)
+    }
+
+    fn add(&mut self, command: &Command) {
+        if let Some(call) = command.call() {
+            self.calls += u64::from(Operation::of(&call.method) != Some(Operation::Upgrade));
+        }
+        self.commits_upgrade |=
+            matches!(command, Command::EndUpgrade(_, Ok(())) | Command::CommitSparing(..));
+    }
+
+    /// Whether the checkpoint covers all calls.
+    #[must_use]
+    pub const fn is_at_rest(&self) -> bool {
+        self.calls == 0
+    }
+}

@@ -1,0 +1,54 @@
+//! The *notes* of a [`Code`]: generated files among its sources, with facts that later code needs.
+//!
+//! Workers write and read the notes; `concoord/_base/code_notes.py` lists them. Notes are no part of the
+//! fingerprint. Workers of release 2.3 would count them as source files, so a cluster stores notes only
+//! from version 5 on.
+
+use crate::code::{Code, Sources};
+
+const NOTES: &str = "concoord/notes/";
+
+/// The note with all migrations that have run.
+pub const RUN_MIGRATIONS: &str = "concoord/notes/run_migrations.py";
+
+/// The folder of the *outlines*. An outline describes the classes of one module as data, such as the
+/// fields of a dataclass. With the outlines, objects can be converted although their old code no longer
+/// runs. Below this folder, each outline has the path of its module.
+pub const OUTLINES: &str = "concoord/notes/outlines/";
+
+/// Precedes the names of the old code's notes, which a worker gets for a conversion.
+const OF_OLD_CODE: &str = "concoord/notes/old/";
+
+impl Code {
+    /// Returns whether the code has [outlines](OUTLINES). Code that release 2.3 or an earlier one has
+    /// installed has none.
+    #[must_use]
+    pub fn has_outlines(&self) -> bool {
+        self.sources.keys().any(|file| file.starts_with(OUTLINES))
+    }
+
+    /// Returns the source files, without the notes.
+    #[must_use]
+    pub fn python_files(&self) -> Sources {
+        let mut files = self.sources.clone();
+        files.retain(|file, _| !file.starts_with(NOTES));
+        files
+    }
+
+    /// Returns this code without its notes.
+    #[must_use]
+    pub fn without_notes(&self) -> Self {
+        Self { sources: self.python_files(), ..self.clone() }
+    }
+
+    /// Returns this code with the notes of the `old` code beside its own, for the worker that exports
+    /// the objects in a conversion.
+    #[must_use]
+    pub fn with_notes_of(&self, old: &Self) -> Self {
+        let mut code = self.clone();
+        for (file, text) in old.sources.iter().filter(|(file, _)| file.starts_with(NOTES)) {
+            code.sources.insert(format!("{OF_OLD_CODE}{file}"), text.clone());
+        }
+        code
+    }
+}

@@ -1,0 +1,169 @@
+//! The backups and copies that a folder of `concoord.open` keeps of its earlier data.
+//!
+//! Each occasion has names of its own in the subfolder [`OPEN_FOLDER`], such as `converted-1` and
+//! `converted-2`. The last three of each occasion stay, so frequent occasions don't displace rare ones.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use concoord_auth::{KeyStore, Signed};
+use concoord_core::format::durable::Snapshot;
+use concoord_core::format::snapshot_file;
+use concoord_protocol::message::SnapshotMetadata;
+
+use super::data_folder::{CRASH_RECORD, DataFolder, OPEN_FOLDER, PARTIAL};
+use super::file_io::{Kind, sync_folder, write_whole};
+use super::identity_file::IDENTITY;
+use super::storage_error::StorageError;
+use crate::date::wall_ms;
+
+const KEPT: usize = 3;
+
+/// The copies that a data folder keeps for one occasion.
+#[derive(Clone, Debug)]
+pub struct KeptCopies {
+    data_folder: PathBuf,
+    prefix: &'static str,
+}
+
+impl KeptCopies {
+    /// The data before the folder was converted to another Python or other packages.
+    #[must_use]
+    pub fn before_conversions(data_folder: &Path) -> Self {
+        Self { data_folder: data_folder.into(), prefix: "converted-" }
+    }
+
+    /// The data before `concoord upgrade --repeat-calls`.
+    #[must_use]
+    pub fn before_repeated_calls(data_folder: &Path) -> Self {
+        Self { data_folder: data_folder.into(), prefix: "repeated-" }
+    }
+
+    /// The data that `concoord restore` has replaced.
+    #[must_use]
+    pub fn before_restores(data_folder: &Path) -> Self {
+        Self { data_folder: data_folder.into(), prefix: "replaced-" }
+    }
+
+    /// Saves a checkpoint as a backup, and returns the path of the backup.
+    ///
+    /// # Errors
+    /// If the backup can't be written.
+    pub fn save_backup(
+        &self,
+        checkpoint: &Snapshot,
+        default_class: &str,
+        key_file: &Path,
+    ) -> Result<PathBuf, StorageError> {
+        self.keep(|path| {
+            write_whole(path, Kind::Snapshot, |file| {
+                let to = BufWriter::new(file);
+                write_backup(checkpoint, default_class, key_file, to)?.writer.flush()
+            })
+        })
+    }
+
+    /// Copies the data folder, which must be closed, and returns the path of the copy. Unlike a backup,
+    /// the copy also has the calls after the last checkpoint.
+    ///
+    /// # Errors
+    /// If the copy can't be written.
+    pub fn copy_folder(&self) -> Result<PathBuf, StorageError> {
+        self.keep(|path| {
+            // An interrupted copy must not look like a whole one.
+            let unfinished = path.with_extension("tmp");
+            drop(fs::remove_dir_all(&unfinished));
+            DirBuilder::new().mode(0o700).create(&unfinished)?;
+            for copy in copy_files(&self.data_folder, &unfinished)? {
+                copy.sync_all()?;
+            }
+            sync_folder(&unfinished, Kind::Snapshot)?;
+            fs::rename(&unfinished, path)
+        })
+    }
+
+    /// Lets `write` create the next copy. Then deletes the oldest ones.
+    fn keep(&self, write: impl FnOnce(&Path) -> io::Result<()>) -> Result<PathBuf, StorageError> {
+        let folder = self.data_folder.join(OPEN_FOLDER);
+        let path_of = |number: u64| folder.join(format!("{}{number}", self.prefix));
+        let keep = || {
+            DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+            let numbers = self.numbers_in(&folder)?;
+            let path = path_of(numbers.last().map_or(1, |last| last.saturating_add(1)));
+            write(&path)?;
+            sync_folder(&folder, Kind::Snapshot)?;
+            sync_folder(&self.data_folder, Kind::Snapshot)?;
+            for old in numbers.into_iter().rev().skip(KEPT - 1).map(path_of) {
+                if old.is_dir() { fs::remove_dir_all(old) } else { fs::remove_file(old) }?;
+            }
+            Ok(path)
+        };
+        keep().map_err(|error: io::Error| {
+            StorageError::new(&folder, format_args!(" can't take a copy of the data: {error}"))
+        })
+    }
+
+    /// Returns the numbers of the existing copies in ascending order.
+    fn numbers_in(&self, folder: &Path) -> io::Result<Vec<u64>> {
+        let names = fs::read_dir(folder)?.flatten().map(|file| file.file_name());
+        let numbers = names.filter_map(|it| it.to_str()?.strip_prefix(self.prefix)?.parse().ok());
+        let mut numbers = Vec::from_iter(numbers);
+        numbers.sort_unstable();
+        Ok(numbers)
+    }
+}
+
+/// What [`write_backup`] has written.
+pub struct WrittenBackup<W> {
+    /// The writer, which may still have to be flushed.
+    pub writer: W,
+    /// What the file says about the checkpoint.
+    pub metadata: SnapshotMetadata,
+    /// The id of the key that has signed the backup; `None` if the key file can't be read.
+    pub signer: Option<String>,
+}
+
+/// Writes a checkpoint as a backup, and signs it with the primary key of the key file.
+///
+/// # Errors
+/// If the checkpoint can't be read, or `to` fails.
+pub fn write_backup<W: Write>(
+    checkpoint: &Snapshot,
+    default_class: &str,
+    key_file: &Path,
+    to: W,
+) -> io::Result<WrittenBackup<W>> {
+    let view = checkpoint.summary().map_err(io::Error::other)?.view;
+    let metadata = SnapshotMetadata {
+        class: default_class.into(),
+        cluster: Some(view.cluster),
+        recovery_epoch: view.recovery_epoch,
+        written_ms: wall_ms(),
+    };
+    let keys = KeyStore::load(key_file).ok();
+    let key = keys.as_ref().map(|keys| keys.ring().primary());
+    let mut signed = Signed::new(key, to);
+    snapshot_file::write(&metadata, checkpoint, &mut signed)?;
+    Ok(WrittenBackup {
+        writer: signed.finish()?,
+        metadata,
+        signer: key.map(|key| key.public().id()),
+    })
+}
+
+/// Copies the state and the log of a closed data folder into the folder `to`, and returns the copies.
+/// They are writable, even if the originals are not. The history is not copied.
+pub(super) fn copy_files(from: &Path, to: &Path) -> io::Result<Vec<File>> {
+    let content = DataFolder::content_of(from).map_err(io::Error::other)?;
+    let mut paths = content.data_files(from);
+    paths.extend([PARTIAL, CRASH_RECORD, IDENTITY].map(|name| from.join(name)));
+    let mut copies = Vec::new();
+    for path in paths.iter().filter(|path| path.exists()) {
+        let mut copy = File::create_new(to.join(path.file_name().unwrap_or_default()))?;
+        io::copy(&mut File::open(path)?, &mut copy)?;
+        copies.push(copy);
+    }
+    Ok(copies)
+}
