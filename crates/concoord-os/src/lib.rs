@@ -7,6 +7,8 @@
 //! | function | on Linux | elsewhere |
 //! | --- | --- | --- |
 //! | [`listen_locally`], [`connect_locally`] | an abstract Unix socket, for all users | a Unix socket in a private folder, for one user |
+//! | [`SocketFile`] with a long path | `/proc` | a link in the folder for temporary files |
+//! | [`is_on_nfs`] | `statfs` | always false |
 //! | [`own_identity`], [`watch_exit`] | a pidfd | a file lock |
 //! | [`signal_on_parent_death`] | `PR_SET_PDEATHSIG` | a thread polls the id of the parent |
 //! | [`track_descendants`], [`descendants`] | `PR_SET_CHILD_SUBREAPER` and `/proc` | a thread polls the process table; a mark in the environment |
@@ -46,6 +48,7 @@ mod polled_socket;
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 mod portable;
 mod shared_page;
+mod socket_file;
 mod spool;
 mod user_durations;
 mod user_text;
@@ -58,10 +61,11 @@ pub use self::polled_socket::PolledSocket;
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 use self::portable as system;
 pub use self::shared_page::SharedPage;
+pub use self::socket_file::SocketFile;
 pub use self::spool::Spool;
 pub use self::system::{
     Event, IS_PORTABLE, OPEN_FILES_FOLDER, abstract_address, anonymous_file, connect_locally,
-    descendants, descendants_of_thread, disable_address_randomization, is_from_terminal,
+    descendants, descendants_of_thread, disable_address_randomization, is_from_terminal, is_on_nfs,
     kill_first_without_memory, limit_unsent, listen_locally, memory_limit, open_direct,
     overwrite_in_place, own_identity, preallocate, release_free_memory, resident_bytes,
     set_pipe_size, set_thread_priority, set_unacknowledged_timeout, signal_on_parent_death,

@@ -14,10 +14,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use nix::sys::personality::{self, Persona};
+use nix::sys::socket::{getsockopt, sockopt};
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 use rustix::io::Errno;
-use rustix::net::sockopt::socket_peercred;
 use rustix::net::{
     AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, connect, listen, socket_with,
 };
@@ -89,8 +89,33 @@ pub fn listen_locally(name: &str) -> io::Result<UnixListener> {
 pub fn connect_locally(name: &str) -> io::Result<(OwnedFd, Uid)> {
     let socket = unix_socket()?;
     connect(&socket, &socket_address(name)?)?;
-    let user = socket_peercred(&socket)?.uid;
+    let user = user_of_peer(&socket)?;
     Ok((socket, user))
+}
+
+/// Returns the user who listens at the other end of a connected socket.
+pub(crate) fn user_of_listener(socket: &OwnedFd, _file: &Path) -> io::Result<Uid> {
+    user_of_peer(socket)
+}
+
+fn user_of_peer(socket: &OwnedFd) -> io::Result<Uid> {
+    // A peer in another PID namespace has the pid 0, which the type of rustix can't represent.
+    Ok(Uid::from_raw(getsockopt(socket, sockopt::PeerCredentials)?.uid()))
+}
+
+/// Calls `act` with a short path that leads to the folder.
+pub(crate) fn with_short_path(
+    folder: &Path,
+    act: impl FnOnce(&Path) -> io::Result<()>,
+) -> io::Result<()> {
+    let opened = File::open(folder)?;
+    act(&Path::new(OPEN_FILES_FOLDER).join(opened.as_raw_fd().to_string()))
+}
+
+/// Returns whether a path is on the network file system NFS.
+#[must_use]
+pub fn is_on_nfs(path: &Path) -> bool {
+    rustix::fs::statfs(path).is_ok_and(|it| it.f_type == rustix::fs::NFS_SUPER_MAGIC)
 }
 
 fn unix_socket() -> io::Result<OwnedFd> {

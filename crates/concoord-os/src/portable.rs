@@ -5,14 +5,15 @@ mod process_table;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, PipeReader, PipeWriter, Read, Write};
-use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::os::unix::net::SocketAddr;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
 use rustix::io::{Errno, ioctl_fionbio};
-use rustix::process::{Pid, Signal, getpgrp, getpid, getppid, getsid, kill_process};
+use rustix::process::{Pid, Signal, Uid, getpgrp, getpid, getppid, getsid, kill_process};
 use rustix::termios::tcgetpgrp;
 
 pub use self::private_folder::{connect_locally, listen_locally, own_identity, watch_exit};
@@ -60,6 +61,28 @@ impl AsRawFd for Event {
     fn as_raw_fd(&self) -> RawFd {
         self.0.as_raw_fd()
     }
+}
+
+/// Returns the user who listens at the other end of a connected socket: the owner of its file.
+pub(crate) fn user_of_listener(_socket: &OwnedFd, file: &Path) -> io::Result<Uid> {
+    Ok(Uid::from_raw(file.metadata()?.uid()))
+}
+
+/// Calls `act` with a short path that leads to the folder.
+pub(crate) fn with_short_path(
+    folder: &Path,
+    act: impl FnOnce(&Path) -> io::Result<()>,
+) -> io::Result<()> {
+    let temporary = tempfile::tempdir()?;
+    let link = temporary.path().join("f");
+    symlink(std::path::absolute(folder)?, &link)?;
+    act(&link)
+}
+
+/// Returns false. Only Linux is asked for the type of a file system.
+#[must_use]
+pub const fn is_on_nfs(_path: &Path) -> bool {
+    false
 }
 
 /// Sends a signal to this process when its parent has died. The caller must check afterwards that
