@@ -2,8 +2,10 @@
 //! `"name, host:port?key=FILE&dns=ADDRESS"`.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
-use std::path::Path;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use concoord_auth::{Credentials, Token, contains_secret};
@@ -50,6 +52,8 @@ pub struct Bootstrap {
     pub(crate) reads_at_followers: bool,
     /// See [`Bootstrap::patient`].
     pub(crate) is_patient: bool,
+    /// The data folder of the only replica. `concoord.open` names it with `?folder=`.
+    pub(crate) folder: Option<PathBuf>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,6 +90,9 @@ impl Bootstrap {
         }
         let mut dns = variable.filter(|it| !it.is_empty()).map(|it| (DNS_SERVERS_VARIABLE, it));
         let (mut key_file, mut reads_at_followers) = (None, false);
+        let is_folder =
+            matches!(endpoints.as_slice(), [Endpoint::Address(it)] if is_folder_address(*it));
+        let mut folder = None;
         let options = options.map(split_options).unwrap_or_default();
         for option in &options {
             match option.split_once('=') {
@@ -94,6 +101,7 @@ impl Bootstrap {
                     reads_at_followers = at == "followers";
                 }
                 Some(("key", path)) if !path.is_empty() => key_file = Some(Path::new(path)),
+                Some(("folder", path)) if is_folder => folder = Some(percent_decoded(path)),
                 _ => {
                     let known = "use ?dns=ADDRESS:PORT, ?key=FILE, ?reads=followers, or several \
                                  joined by &, and write && for an & in a path";
@@ -106,11 +114,16 @@ impl Bootstrap {
             None => Vec::new(),
         };
         // The environment has the token of another cluster. A folder trusts its own user.
-        let credentials = match (endpoints.as_slice(), key_file) {
-            ([Endpoint::Address(it)], None) if is_folder_address(*it) => Credentials::Default,
+        let credentials = match key_file {
+            None if is_folder => Credentials::Default,
             _ => Credentials::find(key_file),
         };
-        Ok(Self { endpoints, servers, credentials, reads_at_followers, ..Self::default() })
+        Ok(Self { endpoints, servers, credentials, reads_at_followers, folder, ..Self::default() })
+    }
+
+    /// Returns the data folder that has the socket of the replica.
+    pub(crate) fn folder(&self) -> Option<&Path> {
+        self.folder.as_deref()
     }
 
     /// Returns the bootstrap of a replica in this process. Messages call it by its `address`.
@@ -232,6 +245,24 @@ impl FromStr for Bootstrap {
 /// Returns the entries of a list with commas, without empty ones.
 fn split_list(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(unpadded).filter(|entry| !entry.is_empty())
+}
+
+/// Returns the path in which each `%XX` is replaced by its byte. A path need not be UTF-8.
+fn percent_decoded(text: &str) -> PathBuf {
+    let mut parts = text.split('%');
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for part in parts {
+        if let Some((digits, rest)) = part.split_at_checked(2)
+            && let Ok(byte) = u8::from_str_radix(digits, 16)
+        {
+            bytes.push(byte);
+            bytes.extend(rest.bytes());
+        } else {
+            bytes.push(b'%');
+            bytes.extend(part.bytes());
+        }
+    }
+    OsString::from_vec(bytes).into()
 }
 
 /// Splits the options at each single `&`. A double `&&` stands for a literal `&` inside a value.
@@ -436,5 +467,13 @@ mod tests {
         }
         let error = Bootstrap::parse_with("a", Some("here")).unwrap_err().to_string();
         assert!(error.contains("CONCOORD_DNS 'here' names no DNS server"), "{error}");
+    }
+
+    #[test]
+    fn only_the_address_of_a_folder_takes_a_folder() {
+        let bootstrap: Bootstrap = "[100::7]:1?folder=/a%20%26%FF%/b&key=k".parse().unwrap();
+        let path = OsString::from_vec(b"/a &\xff%/b".into());
+        assert_eq!(bootstrap.folder(), Some(Path::new(&path)));
+        assert!("127.0.0.1:1?folder=/a".parse::<Bootstrap>().is_err());
     }
 }

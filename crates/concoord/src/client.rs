@@ -11,6 +11,7 @@ mod completion_queue;
 mod io_thread;
 mod shared;
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -388,6 +389,23 @@ impl Client {
         }
     }
 
+    /// Closes the client if the replica at `address` is its only one. Open and later calls get `error`.
+    /// `concoord.open` uses this for a folder that is gone.
+    #[doc(hidden)]
+    pub fn fail_if_at(&self, address: SocketAddr, error: &Error) {
+        if self.bootstrap.addresses() == [address] {
+            self.shared().fail(error);
+        }
+    }
+
+    /// Returns whether closing the client would cut off a call, or release something of a built-in
+    /// object. What hosted objects keep for the session does not count.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn holds_something(&self) -> bool {
+        self.shared().lock().session.holds_something()
+    }
+
     /// Copies the record of held locks and permits, for a forked child. Call this right before the
     /// fork.
     ///
@@ -436,7 +454,11 @@ impl Client {
                 let inherited = process_state.shared.abandon_after_fork();
                 let session = Session::new(self.bootstrap.clone(), self.options.class.clone())
                     .with_ledger(inherited);
-                Box::new(ProcessState::new(process, session))
+                let child = ProcessState::new(process, session);
+                if let Some(error) = process_state.shared.failure.get() {
+                    child.shared.fail(error);
+                }
+                Box::new(child)
             });
         }
         &process_state.shared

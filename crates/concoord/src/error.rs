@@ -1,3 +1,4 @@
+use std::path::Path;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -6,6 +7,10 @@ use concoord_protocol::value::{Exception, ValueError};
 
 /// The reason of the [`Error::TimedOut`] that is an overload. A further variant would break programs.
 const OVERLOADED: &str = "the cluster is overloaded";
+
+/// The end of the [`Error::Refused`] for a data folder that is gone.
+const FOLDER_GONE: &str = "was deleted or replaced while it was open, so its sessions have ended. \
+                           To use what is there now, open it again";
 
 /// The reason why a call has no result.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -94,6 +99,20 @@ impl Error {
     pub const fn is_overloaded(&self) -> bool {
         const REASON: &[u8] = OVERLOADED.as_bytes();
         matches!(self, Self::TimedOut { reason: Some(it), .. } if matches!(it.as_bytes(), REASON))
+    }
+
+    /// Returns the error for all calls to a folder of `concoord.open` that was deleted or replaced.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn folder_gone(folder: &Path) -> Self {
+        Self::Refused(format!("{} {FOLDER_GONE}", folder.display()))
+    }
+
+    /// Returns whether this is an [`Error::folder_gone`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_folder_gone(&self) -> bool {
+        matches!(self, Self::Refused(text) if text.ends_with(FOLDER_GONE))
     }
 
     pub(crate) fn overloaded(timeout: Duration) -> Self {

@@ -344,6 +344,13 @@ impl LedgerHandle {
         Ok(token)
     }
 
+    /// Notes a call that may create something that ends with the session and that the ledger does
+    /// not record, such as an ephemeral key. See [`Client::holds_something`].
+    #[doc(hidden)]
+    pub fn note_ephemeral(&self) {
+        self.ledger().note_ephemeral();
+    }
+
     /// Sets the caller's new token, as the object has returned it.
     pub fn know_token(&self, object: &ObjectName, caller: Option<u64>, token: u64) {
         self.ledger().set_token(object, caller.unwrap_or_else(thread_number), token);

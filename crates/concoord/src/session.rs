@@ -427,6 +427,18 @@ impl Session {
         self.link = Link::Down;
     }
 
+    /// Ends the session, since its replica will never return. Unlike [`Session::close`], this tells
+    /// the holders of locks of their loss.
+    pub(crate) fn close_as_lost(&mut self) {
+        self.end_session();
+        self.close();
+    }
+
+    /// Whether the end of the session would release something, or cut off a call.
+    pub(crate) fn holds_something(&self) -> bool {
+        self.calls.need_connection() || self.is_releasing() || self.ledger().holds_something()
+    }
+
     /// Returns the next finished call or query.
     pub fn next_result(&mut self) -> Option<Done> {
         self.done.pop_front().inspect(|(ticket, _)| {

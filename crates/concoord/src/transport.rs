@@ -2,7 +2,8 @@
 //! and TLS.
 //!
 //! A Unix socket takes less processor time, and needs no key: the kernel tells each end the user of
-//! the other one. The socket's name contains the address of the replica.
+//! the other one. The socket's name contains the address of the replica. The replica of a folder also
+//! has a socket in that folder.
 //!
 //! On Linux, any user may take that name before the replica does, to steal tokens or to grant false
 //! locks. So a client uses the socket only if the other end runs as root, as the client's user, or
@@ -15,13 +16,16 @@
 #[cfg(feature = "tokio")]
 mod async_stream;
 mod blocking_stream;
+mod folder_socket;
 mod memory;
 #[cfg(feature = "tokio")]
 mod unix_socket;
 
 use std::io;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
+use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
+use std::path::Path;
 
 use concoord_auth::{Channel, Credentials, KEY_FILE_VARIABLE, User};
 use rustix::process::{Uid, geteuid};
@@ -29,6 +33,8 @@ use rustix::process::{Uid, geteuid};
 #[cfg(feature = "tokio")]
 pub use self::async_stream::{AsyncStream, ReadHalf, WriteHalf};
 pub(crate) use self::blocking_stream::BlockingStream;
+#[doc(hidden)]
+pub use self::folder_socket::{OPEN_FOLDER, listen_in_folder};
 pub use self::memory::{
     MemoryConnector, MemoryListener, MemoryStream, PipeReader, PipeWriter, block_on,
 };
@@ -36,7 +42,7 @@ pub use self::memory::{
 pub use self::unix_socket::{UnixReader, UnixWriter};
 
 /// Returns whether this is the address of a folder that `concoord.open` serves. Its replica has only
-/// the Unix socket. These addresses are in `100::/64`, which no network routes (RFC 6666).
+/// Unix sockets. These addresses are in `100::/64`, which no network routes (RFC 6666).
 #[must_use]
 pub const fn is_folder_address(address: SocketAddr) -> bool {
     matches!(address, SocketAddr::V6(it) if matches!(it.ip().segments(), [0x100, 0, 0, 0, ..]))
@@ -52,15 +58,21 @@ pub fn listen_on_same_host(address: SocketAddr) -> io::Result<UnixListener> {
 }
 
 /// Connects to the replica at that address if it runs on this host and can be trusted. Does not
-/// wait, and returns a stream that does not block.
+/// wait, and returns a stream that does not block. `folder` is the replica's data folder, if the
+/// bootstrap names it.
 ///
 /// # Errors
 /// If the client must use TLS.
 pub(crate) fn connect_on_same_host(
     address: SocketAddr,
+    folder: Option<&Path>,
     credentials: &Credentials,
 ) -> io::Result<(TcpStream, Channel)> {
-    let (stream, replica_uid) = open_unix_socket(address)?;
+    let (stream, replica_uid) = match folder.map(|it| folder_socket::connect(it, address)) {
+        Some(Ok((socket, replica_uid))) => trusted(socket, replica_uid)?,
+        // The folder may have been moved, or its replica may be of release 2.3.
+        Some(Err(_)) | None => open_unix_socket(address)?,
+    };
     let token = match credentials {
         Credentials::Named(_) | Credentials::Received(_) => {
             Some(credentials.token().map_err(io::Error::other)?)
@@ -87,6 +99,11 @@ pub fn open_unix_socket(address: SocketAddr) -> io::Result<(TcpStream, Uid)> {
         UdpSocket::bind((address.ip(), 0))?;
     }
     let (socket, replica_uid) = concoord_os::connect_locally(&address.to_string())?;
+    trusted(socket, replica_uid)
+}
+
+/// Returns the socket as a stream, if the user at its other end is trusted.
+fn trusted(socket: OwnedFd, replica_uid: Uid) -> io::Result<(TcpStream, Uid)> {
     if replica_uid != geteuid() && !User::current().trusts(replica_uid.as_raw()) {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
@@ -145,7 +162,8 @@ mod tests {
 
     #[test]
     fn client_reaches_the_replica_at_its_address_only() {
-        let connect_on_same_host = |address| connect_on_same_host(address, &Credentials::Default);
+        let connect_on_same_host =
+            |address| connect_on_same_host(address, None, &Credentials::Default);
         let address = "127.9.9.9:14000".parse().unwrap();
         assert!(connect_on_same_host(address).is_err());
         let listener = listen_on_same_host(address).unwrap();

@@ -141,7 +141,7 @@ fn connect(
         return Ok((stream, Channel::unix_client(None)));
     }
     let credentials = bootstrap.credentials();
-    let (stream, channel) = match connect_on_same_host(address, credentials) {
+    let (stream, channel) = match connect_on_same_host(address, bootstrap.folder(), credentials) {
         Ok(connected) => connected,
         Err(error) if is_folder_address(address) => return Err(error),
         Err(_) => (connect_by_tcp(address, within)?, tls_channel(credentials)?),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -33,6 +33,8 @@ pub(super) struct Shared {
     pub(super) ledger: Arc<Mutex<Ledger>>,
     /// The copy of the ledger for a forked child. Only a thread that is about to fork changes it.
     at_fork: Mutex<Option<Ledger>>,
+    /// See [`Shared::fail`]. A forked child can read it without a lock.
+    pub(super) failure: OnceLock<Error>,
 }
 
 #[derive(Debug, Default)]
@@ -78,6 +80,7 @@ impl Shared {
             clock_start: Instant::now(),
             ledger,
             at_fork: Mutex::default(),
+            failure: OnceLock::new(),
         }
     }
 
@@ -125,7 +128,7 @@ impl Shared {
         make: impl FnOnce(&mut Session, Duration, Ticket),
     ) -> Result<Ticket, Error> {
         if state.closing {
-            return Err(Error::Closed);
+            return Err(self.failure.get().cloned().unwrap_or(Error::Closed));
         }
         self.ensure_io_thread(state, bootstrap)?;
         state.tickets += 1;
@@ -242,6 +245,7 @@ impl Shared {
             self.io_wakeup.notify_one();
         }
         while let Some((ticket, result)) = state.session.next_result() {
+            let result = result.map_err(|error| self.failure.get().cloned().unwrap_or(error));
             let Some(result) = state.background.end(ticket, result) else { continue };
             if let Some(waiter) = state.waiting_threads.get(&ticket) {
                 waiter.notify_one();
@@ -257,6 +261,22 @@ impl Shared {
         }
         state.closed = true;
         state.session.close();
+        self.drive(&mut state, self.now());
+        state.hang_up();
+        self.io_wakeup.notify_one();
+    }
+
+    /// Closes the client at once, since its replica will never return. Open and later calls get
+    /// this error. A client that is closed already stays as it is.
+    pub(super) fn fail(&self, error: &Error) {
+        let mut state = self.lock();
+        if state.closed {
+            return;
+        }
+        self.failure.get_or_init(|| error.clone());
+        state.closing = true;
+        state.closed = true;
+        state.session.close_as_lost();
         self.drive(&mut state, self.now());
         state.hang_up();
         self.io_wakeup.notify_one();

@@ -81,6 +81,9 @@ pub struct Ledger {
     /// Whether the listeners were notified that this time has passed.
     is_expiry_reported: bool,
     listeners: u64,
+    /// Whether a caller has asked for something that ends with its session and has no entry here,
+    /// such as an ephemeral key.
+    may_have_ephemerals: bool,
 }
 
 /// A call that changes the ledger, and has not ended.
@@ -300,6 +303,16 @@ impl Ledger {
     pub(crate) fn inherited(&self) -> Self {
         let objects = self.objects.iter().map(|(name, record)| (name.clone(), record.inherited()));
         Self { objects: objects.collect(), listeners: self.listeners, ..Self::default() }
+    }
+
+    /// Notes a call that may create something that ends with the session and has no entry here.
+    pub(crate) const fn note_ephemeral(&mut self) {
+        self.may_have_ephemerals = true;
+    }
+
+    /// Returns whether the session holds anything of built-in objects, or may do so.
+    pub(super) fn holds_something(&self) -> bool {
+        self.may_have_ephemerals || self.objects.values().any(ObjectRecord::is_held)
     }
 
     /// Returns the token of the caller's latest held entry.

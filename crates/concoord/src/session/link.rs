@@ -599,9 +599,7 @@ impl Session {
         let Link::Connecting { address, .. } = &self.link else { return };
         // A replica in this process that has ended never returns.
         if self.route.bootstrap().local.as_ref().is_some_and(MemoryConnector::is_closed) {
-            // Holders must learn of their loss, which closing alone does not report.
-            self.end_session();
-            return self.close();
+            return self.close_as_lost();
         }
         if error.kind() != io::ErrorKind::ConnectionRefused {
             return self.channel_failed(now, error);

@@ -315,7 +315,7 @@ pub async fn connect(address: Address, bootstrap: Bootstrap, within: Duration) -
     }
     let credentials = bootstrap.credentials();
     let address = resolve(&address, within).await?;
-    match connect_on_same_host(address, credentials) {
+    match connect_on_same_host(address, bootstrap.folder(), credentials) {
         Ok((stream, channel)) => Ok((AsyncStream::of_unix_socket(stream)?, channel)),
         Err(error) if is_folder_address(address) => Err(error),
         Err(_) => Ok((connect_by_tcp(address, within).await?.into(), tls_channel(credentials)?)),

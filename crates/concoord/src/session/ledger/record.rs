@@ -90,6 +90,11 @@ impl ObjectRecord {
         Self { entries, was_lost, listeners: self.listeners.clone() }
     }
 
+    /// Returns whether any caller holds the object.
+    pub(super) fn is_held(&self) -> bool {
+        self.entries.iter().any(|entry| entry.state == EntryState::Held)
+    }
+
     /// Returns the token of the caller's latest held entry.
     pub(super) fn token(&self, caller: u64) -> KnownToken {
         let latest = self.entries.iter().rev().find(|entry| entry.is_held_by(caller));
