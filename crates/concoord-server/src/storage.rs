@@ -22,6 +22,8 @@ mod closed_folder;
 mod data_folder;
 mod discard;
 mod file_io;
+#[doc(hidden)]
+pub mod folder_watch;
 mod identity_file;
 mod kept_copies;
 mod log_writer;

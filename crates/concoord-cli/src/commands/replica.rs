@@ -26,7 +26,7 @@ use concoord_server::RunError;
 use concoord_server::net::own_address::names_only_this_host;
 use concoord_server::node::config::{Backup, FenceSpec, ObjectSpec, ReplicaConfig, WorkerSpec};
 use concoord_server::observe::logging;
-use concoord_server::storage::stored_class;
+use concoord_server::storage::{folder_watch, stored_class};
 use rustix::process::{Pid, Signal, getppid};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
@@ -361,6 +361,7 @@ fn configure_and_serve(
     #[cfg(feature = "etcd")]
     let front_end = options.etcd.start(&mut config, listening)?;
     let drain = async {
+        folder_watch::end_if_gone();
         #[cfg(feature = "etcd")]
         if let Some(front_end) = front_end {
             front_end.drain().await;
@@ -493,6 +494,7 @@ async fn serve(
         }
     };
     let is_stopping = Rc::new(Cell::new(false));
+    let lone_folder = config.data_dir.clone().filter(|_| config.stays_alone);
     let stop = async {
         tokio::select! {
             () = signalled() => {}
@@ -512,6 +514,7 @@ async fn serve(
     let check = Cell::new(worker.map(|worker| spawn_local(log_findings(worker))));
     let on_serving = || {
         is_serving.set(true);
+        lone_folder.inspect(|folder| folder_watch::start(folder, end_without_folder));
         if is_restoring {
             started.notify_one();
         } else if let Some(check) = check.take() {
@@ -540,6 +543,11 @@ async fn serve(
         }
         Err(error) => Err(failure(&error)),
     }
+}
+
+fn end_without_folder(reason: &str) -> ! {
+    note(format!("concoord: {reason}"));
+    std::process::exit(Exit::Storage as i32)
 }
 
 /// Reports that a new cluster serves, after the check has logged its warnings.

@@ -102,6 +102,7 @@ impl Erasures {
         if let (Some((number, _)), Some(folder)) =
             (self.pending.range(..ended).next_back(), &self.folder)
         {
+            crate::storage::folder_watch::end_if_gone();
             DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
             super::segment_files::replace(&folder.join(FILE), number.to_string().as_bytes())?;
         }

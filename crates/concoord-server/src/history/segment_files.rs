@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use concoord_core::format::history_block::{HEADER_BYTES, Index};
 use concoord_protocol::history::Position;
 
+use crate::storage::folder_watch::end_if_gone;
 use crate::storage::free_bytes;
 
 /// The history leaves this many bytes of the disk free, for the log and the store.
@@ -78,6 +79,7 @@ impl SegmentFiles {
         if self.is_tight() {
             return Err(io::ErrorKind::StorageFull.into());
         }
+        end_if_gone();
         if !self.folder.exists() {
             DirBuilder::new().mode(0o700).create(&self.folder)?;
             self.folder.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())?;
@@ -117,6 +119,7 @@ impl SegmentFiles {
     /// Deletes a file. The last one must be closed, so that its space becomes free.
     pub(super) fn delete(&mut self, path: &Path, is_last: bool) {
         self.open.take_if(|_| is_last);
+        end_if_gone();
         if let Err(error) = fs::remove_file(path) {
             tracing::warn!("{} can't be deleted: {error}", path.display());
         }
@@ -180,6 +183,7 @@ fn load(path: &Path, may_be_torn: bool, blocks: &mut Blocks) -> io::Result<()> {
 
 /// Persists another content of a file. A crash leaves the old or the new one.
 pub(super) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+    end_if_gone();
     let temporary = path.with_file_name(TEMPORARY);
     let write = || {
         let file = OpenOptions::new()

@@ -11,6 +11,8 @@ use concoord_core::format::wal::BLOCK;
 use concoord_os::{open_direct, preallocate};
 use rustix::io::Errno;
 
+use super::folder_watch::end_if_gone;
+
 /// Bytes that are written at a time when a file is filled with zeros.
 const PIECE_BYTES: usize = 1 << 20;
 
@@ -79,6 +81,7 @@ fn write_and_rename(
     write: impl FnOnce(&File) -> io::Result<()>,
 ) -> io::Result<()> {
     maybe_fail("create", kind)?;
+    end_if_gone();
     // Never reuse a file: it may be a link, or readable by others. If it stays, `open` fails.
     drop(fs::remove_file(temporary));
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(temporary)?;
@@ -89,6 +92,7 @@ fn write_and_rename(
     file.sync_all()?;
     drop(file);
     maybe_fail("rename", kind)?;
+    end_if_gone();
     fs::rename(temporary, path)?;
     sync_folder(path.parent().unwrap_or_else(|| Path::new(".")), kind)
 }
@@ -124,6 +128,7 @@ pub(super) fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {
 /// Deletes a file. It may not exist.
 pub(super) fn delete(path: &Path, kind: Kind) -> io::Result<()> {
     maybe_fail("delete", kind)?;
+    end_if_gone();
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -155,6 +160,7 @@ impl Segment {
     /// does not support direct writes, or only with larger blocks.
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         maybe_fail("open", Kind::Segment)?;
+        end_if_gone();
         match Self::open_direct(path) {
             Ok(file) => Ok(Self { file, direct: true }),
             // The kernel reports a missing support as an invalid argument.
