@@ -13,12 +13,12 @@ use concoord_sqlite::Sqlite;
 use tokio::sync::watch;
 
 use super::file_io::{Kind, delete, sync_folder, write_whole};
+use super::folder_watch::LOCK;
 use super::identity_file::{FORMAT, FolderOwner, IDENTITY, Identity};
 use super::reserve::Reserve;
 use super::storage_error::StorageError;
 use crate::date::wall_ms;
 
-pub(super) const LOCK: &str = "lock";
 /// Release 2.0 refuses a folder with an unknown file. It takes this name for that of an unfinished
 /// file, and deletes it.
 pub(super) const CRASH_RECORD: &str = "lock.tmp";
@@ -40,7 +40,7 @@ pub(super) const DISCARDING: &str = "discarding";
 /// The file in [`DISCARDED`] with the identity of the discarded replica.
 pub(super) const WAS: &str = "was";
 /// The folder in which `concoord.open` and `concoord dev` keep their locks, logs and backups.
-pub const OPEN_FOLDER: &str = "concoord-open";
+pub const OPEN_FOLDER: &str = concoord::transport::OPEN_FOLDER;
 /// Some file systems create this folder at their root, which may be the data folder.
 const LOST_AND_FOUND: &str = "lost+found";
 
@@ -129,6 +129,7 @@ impl Unlocked {
 #[derive(Debug, Default)]
 pub(super) struct Content {
     identity: bool,
+    lock: bool,
     /// The numbers of the segments, in ascending order.
     pub(super) segments: Vec<u64>,
     snapshots: Vec<u64>,
@@ -218,19 +219,30 @@ impl DataFolder {
         Ok(found)
     }
 
+    /// Lists the files of the replica. Ignores hidden files, and in a folder that has data all files
+    /// of others.
+    ///
+    /// Refuses any other folder with files of others, since its path is probably a mistake.
     pub(super) fn content_of(path: &Path) -> Result<Content, StorageError> {
         let mut content = Content::default();
+        let mut foreign = None;
         for file in fs::read_dir(path).map_err(|error| StorageError::io(path, error))? {
             let name = file.map_err(|error| StorageError::io(path, error))?.file_name();
             let is_known = name.to_str().is_some_and(|name| content.add(path, name));
-            if !is_known {
-                let name = name.to_string_lossy();
-                let text = format!(
-                    " contains {name}, which is not a file of a replica: name a new or empty folder \
-                     with --data-dir"
-                );
-                return Err(StorageError::new(path, text));
+            let is_hidden = name.as_encoded_bytes().starts_with(b".");
+            if !is_known && !is_hidden {
+                foreign.get_or_insert(name);
             }
+        }
+        if let Some(name) = foreign
+            && !content.has_data()
+        {
+            let name = name.to_string_lossy();
+            let text = format!(
+                " contains {name}, which is not a file of a replica: name a new or empty folder \
+                 with --data-dir"
+            );
+            return Err(StorageError::new(path, text));
         }
         content.segments.sort_unstable();
         Ok(content)
@@ -396,7 +408,10 @@ impl Content {
         }
         if let Some(whole) = name.strip_suffix(".tmp") {
             let is_ours = Self::default().add(folder, whole);
-            self.temporary.push(folder.join(name));
+            // Temporary files get deleted, so a file of others, such as `notes.tmp`, is none.
+            if is_ours {
+                self.temporary.push(folder.join(name));
+            }
             return is_ours;
         }
         if let Some(number) = number(name, LOG) {
@@ -411,11 +426,20 @@ impl Content {
             self.histories.push(folder.join(name));
         } else if name == IDENTITY {
             self.identity = true;
+        } else if name == LOCK {
+            self.lock = true;
         } else {
-            return [LOCK, PARTIAL, OPEN_FOLDER, LOST_AND_FOUND, DISCARDED, DISCARDING]
-                .contains(&name);
+            return [PARTIAL, OPEN_FOLDER, LOST_AND_FOUND, DISCARDED, DISCARDING].contains(&name);
         }
         true
+    }
+
+    /// Returns whether a replica keeps data here, or has set its data aside here. A single name
+    /// proves nothing: another program may have a file `identity`, too.
+    const fn has_data(&self) -> bool {
+        let has_state =
+            !self.segments.is_empty() || !self.snapshots.is_empty() || !self.stores.is_empty();
+        self.identity && has_state || self.lock && self.last_aside > 0
     }
 }
 
@@ -446,6 +470,25 @@ mod tests {
         let _copy = first.lock.try_clone().unwrap();
         drop(first);
         DataFolder::open(folder.path()).unwrap();
+    }
+
+    #[test]
+    fn files_of_others_are_ignored_only_if_they_are_hidden_or_beside_data() {
+        for (names, is_accepted) in [
+            (&[".gitkeep", ".notes.tmp"][..], true),
+            (&["identity", "log-1", "notes.tmp"], true),
+            (&["lock", "replaced-1", "notes.tmp"], true),
+            (&["identity", "lock", "notes.tmp"], false),
+            (&["log-1", "notes.tmp"], false),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            for name in names {
+                File::create(folder.path().join(name)).unwrap();
+            }
+            let content = DataFolder::content_of(folder.path());
+            assert_eq!(content.is_ok(), is_accepted, "{names:?}");
+            assert!(content.unwrap_or_default().temporary.is_empty(), "{names:?}");
+        }
     }
 
     #[test]
