@@ -39,7 +39,7 @@ impl Endpoint {
         let local = std::mem::take(&mut config.local_clients);
         let mut listener = match tcp {
             Some(tcp) => Listener::new(tcp, local, metrics, &config.advertise)?,
-            None => Listener::without_port(local, &config.advertise)?,
+            None => Listener::without_port(local, &config.advertise, config.data_dir.as_deref())?,
         };
         listener.is_public = config.is_public.take();
         let audit = Rc::new(AuditLog::open(config.audit_log.clone(), config.advertise.clone())?);

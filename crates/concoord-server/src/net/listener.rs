@@ -11,17 +11,19 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use concoord::transport::{AsyncStream, MemoryListener, listen_on_same_host};
+use concoord::transport::{AsyncStream, MemoryListener, listen_in_folder, listen_on_same_host};
 use concoord_auth::{Channel, Identity};
+use concoord_os::SocketFile;
 use concoord_protocol::address::Address;
 use concoord_protocol::limits::{CONNECTIONS_MAX, HANDSHAKE_TIMEOUT, HELLO_BYTES_MAX};
 use concoord_protocol::message::{Hello, PREAMBLE, Welcome, read_message};
 use rustix::process::{Resource, geteuid, getrlimit};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinError, JoinSet, yield_now};
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
@@ -63,6 +65,8 @@ pub(crate) struct Listener {
     tcp: Option<TcpListener>,
     /// For clients of this host. They use TCP if there is none.
     same_host: Option<UnixListener>,
+    /// For clients that name the data folder, also from other containers.
+    in_folder: Option<FolderListener>,
     /// For clients of this process.
     same_process: MemoryListener,
     /// For `--metrics`.
@@ -73,15 +77,51 @@ pub(crate) struct Listener {
     address: SocketAddr,
 }
 
+/// A socket in the data folder.
+struct FolderListener {
+    socket: UnixListener,
+    _file: SocketFile,
+}
+
+impl FolderListener {
+    fn open(folder: &Path, address: SocketAddr) -> io::Result<Self> {
+        let (socket, file) = listen_in_folder(folder, address)?;
+        Ok(Self { socket: UnixListener::from_std(socket)?, _file: file })
+    }
+}
+
 impl Listener {
-    /// Listens only for clients of the same host.
+    /// Listens only for clients of the same host: in the data folder, and under the name of the
+    /// address. The name serves programs of release 2.3, and file systems without sockets.
     pub(crate) fn without_port(
         same_process: MemoryListener,
         advertised: &Address,
+        folder: Option<&Path>,
     ) -> io::Result<Self> {
         let address = advertised.as_ip().ok_or(io::ErrorKind::InvalidInput)?;
-        let same_host = Some(UnixListener::from_std(listen_on_same_host(address)?)?);
-        Ok(Self { tcp: None, same_host, same_process, metrics: None, is_public: None, address })
+        let in_folder = folder.and_then(|folder| {
+            let opened = FolderListener::open(folder, address);
+            opened
+                .inspect_err(|error| tracing::info!("the data folder has no socket: {error}"))
+                .ok()
+        });
+        let same_host = match listen_on_same_host(address).and_then(UnixListener::from_std) {
+            Ok(listener) => Some(listener),
+            Err(error) if in_folder.is_none() => return Err(error),
+            Err(error) => {
+                tracing::info!("only the socket in the data folder serves clients: {error}");
+                None
+            }
+        };
+        Ok(Self {
+            tcp: None,
+            same_host,
+            in_folder,
+            same_process,
+            metrics: None,
+            is_public: None,
+            address,
+        })
     }
 
     /// Also listens for clients of the same host. If `tcp` listens on all addresses of the host,
@@ -104,6 +144,7 @@ impl Listener {
         Ok(Self {
             tcp: Some(tcp),
             same_host: same_host.ok(),
+            in_folder: None,
             same_process,
             metrics,
             is_public: None,
@@ -132,14 +173,10 @@ impl Listener {
             Some(accepted) = async { Some(self.tcp.as_ref()?.accept().await) } => (accepted, false),
             Some(accepted) = async { Some(self.metrics.as_ref()?.accept().await) } => (accepted, true),
             Some(accepted) = async { Some(self.same_host.as_ref()?.accept().await) } => {
-                let (stream, _) = accepted?;
-                let uid = stream.peer_cred()?.uid();
-                // A folder belongs to its user, whatever tokens that user's key has signed.
-                if self.tcp.is_none() && uid != 0 && uid != geteuid().as_raw() {
-                    return Err(io::ErrorKind::ConnectionAborted.into());
-                }
-                let stream = AsyncStream::of_unix_socket(OwnedFd::from(stream.into_std()?).into())?;
-                return Ok(Accepted::Local { stream, uid });
+                return self.admit_local(accepted?.0);
+            }
+            Some(accepted) = async { Some(self.in_folder.as_ref()?.socket.accept().await) } => {
+                return self.admit_local(accepted?.0);
             }
             accepted = own() => return Ok(accepted),
         };
@@ -148,6 +185,17 @@ impl Listener {
             tracing::debug!("{from} has closed its connection: {error}");
         }
         Ok(Accepted::Tcp { stream, ip: from.ip().to_canonical(), is_for_metrics })
+    }
+
+    /// Finds the user of a connection to a Unix socket.
+    fn admit_local(&self, stream: UnixStream) -> io::Result<Accepted> {
+        let uid = stream.peer_cred()?.uid();
+        // A folder belongs to its user, whatever tokens that user's key has signed.
+        if self.tcp.is_none() && uid != 0 && uid != geteuid().as_raw() {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        let stream = AsyncStream::of_unix_socket(OwnedFd::from(stream.into_std()?).into())?;
+        Ok(Accepted::Local { stream, uid })
     }
 }
 
