@@ -16,6 +16,7 @@ use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{
     ExportPage, FromWorker, SnapshotId, ToWorker, Written, write_frame,
 };
+use concoord_protocol::unit::Mark;
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Notify, SetOnce, oneshot};
@@ -41,6 +42,9 @@ const RESTART_PAUSE: Duration = Duration::from_millis(100);
 
 /// The longest pause. A worker that ran for longer resets the pause.
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// For how long a method of a folder may run before the programs learn that they wait for it.
+const QUIET_TIME: Duration = Duration::from_secs(2);
 
 /// How often the mark of the worker is read. A much longer interval is a pause of the whole host, which
 /// is not the fault of a unit.
@@ -221,8 +225,27 @@ impl Host {
         let mut journal = self.journal.borrow_mut();
         let has_timed_out = journal.observe(monitor.mark(), passed);
         let running = journal.running().map(|(mark, age)| (mark.clone(), age));
+        if let Some((mark, age)) = &running {
+            self.announce_long_unit(mark, *age, passed);
+        }
         monitor.statistics.borrow_mut().running = running;
         has_timed_out
+    }
+
+    /// Tells the programs of a folder once which method they wait for. After a restart, that may be
+    /// a call that no running program has made. `passed` is the time since the last look.
+    fn announce_long_unit(&self, mark: &Mark, age: Duration, passed: Duration) {
+        let is_folder = self.spec.breakpoint_lock.is_some();
+        let quiet_time = QUIET_TIME.max(self.spec.slow_call);
+        let has_become_long = age >= quiet_time && age.saturating_sub(passed) < quiet_time;
+        if is_folder && has_become_long && !mark.unit.method.is_empty() {
+            let limit = self.spec.apply_timeout;
+            tracing::warn!(
+                "waiting for {}, which has run for {quiet_time:?}. It is stopped after {limit:?} at \
+                 the latest",
+                mark.unit
+            );
+        }
     }
 
     /// Sends requests. Returns when the worker can't be written to or must be replaced.
