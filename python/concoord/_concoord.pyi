@@ -1,5 +1,6 @@
 from asyncio import AbstractEventLoop, Future
 from collections.abc import Callable, Sequence
+from os import PathLike
 from types import TracebackType
 from typing import Any, Final, TypeAlias, TypedDict, final, overload, type_check_only
 
@@ -52,8 +53,10 @@ __all__ = [
     "encode_quietly",
     "encode_to_store",
     "encode_within",
+    "fail_clients_of_folder",
     "history_page",
     "index_key",
+    "is_on_nfs",
     "plain_json",
     "run",
     "sort_key",
@@ -106,6 +109,12 @@ class Client:
         """Return a client of this session that names no object."""
     def shares_session(self, other: Client, /) -> bool:
         """Return whether both clients have the same session."""
+    def is_only_user(self) -> bool:
+        """Return whether no other client shares the session."""
+    def holds_something(self) -> bool:
+        """Return whether the session has an open call, or holds something of a built-in object."""
+    def sources(self, timeout: float, /) -> dict[str, bytes]:
+        """Return the stored source files. Unlike `code`, this also returns while Python exits."""
     def create_again(self) -> None: ...
     def inner_call(
         self,
@@ -482,6 +491,12 @@ def close_all() -> None:
 
 def has_address(bootstrap: str, timeout_seconds: int) -> bool:
     """Return whether a bootstrap has an IP address, or a name whose look-up finds one in time."""
+
+def fail_clients_of_folder(address: str, folder: PathLike[str], /) -> str:
+    """Make all calls to a deleted or replaced folder raise `FolderError`. Return its text."""
+
+def is_on_nfs(path: PathLike[str], /) -> bool:
+    """Return whether a path is on the network file system NFS."""
 
 def descendants_of_thread(thread: int) -> list[int]:
     """Return the ids of the processes that a thread has started, and of their descendants."""

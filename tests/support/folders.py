@@ -18,7 +18,7 @@ from support.paths import CONCOORD
 from support.processes import runs
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
 SHOP = """
 import concoord
@@ -77,18 +77,23 @@ class Project:
         return done.stderr.rpartition("concoord.exception.")[2]
 
     @contextlib.contextmanager
-    def running(self, program: str) -> Iterator[Program]:
-        """Start a program that afterwards evaluates each line of its input."""
+    def running(self, program: str, prefix: Sequence[str] = ()) -> Iterator[Program]:
+        """Start a program that afterwards evaluates each line of its input.
+
+        `prefix` is a command that runs its further arguments, such as `unshare`.
+        """
         loop = "\nimport sys\nfor line in sys.stdin: print(eval(line), flush=True)"
+        with self.started(*prefix, sys.executable, "-B", "-c", program + loop) as process:
+            yield Program(process)
+
+    @contextlib.contextmanager
+    def started(self, *command: str) -> Iterator[subprocess.Popen[str]]:
+        """Run a command with pipes for its input and output, and kill it after the block."""
         with subprocess.Popen(
-            [sys.executable, "-B", "-c", program + loop],
-            cwd=self.folder,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
+            command, cwd=self.folder, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         ) as process:
             try:
-                yield Program(process)
+                yield process
             finally:
                 process.kill()
 

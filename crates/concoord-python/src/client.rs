@@ -4,6 +4,7 @@
 mod durations;
 mod exceptions;
 pub(crate) mod exit;
+pub(crate) mod folders;
 pub(crate) mod gather;
 pub(crate) mod history_page;
 pub(crate) mod local_object;
@@ -135,10 +136,20 @@ impl Client {
         let answer = interruptible(py, |interrupted| {
             self.client.call_with(method, &arguments, duration(self.timeout), interrupted)
         })?;
-        let code = Code::from_value(&answer)
-            .ok_or_else(|| PyValueError::new_err("the replica has another release of ConCoord"))?;
-        let sources = code.sources.iter().map(|(file, text)| (file.clone(), text.to_vec()));
-        Ok((code.classes(), sources.collect()))
+        let code = decode_code(&answer)?;
+        Ok((code.classes(), sources_of(&code)))
+    }
+
+    /// Returns only the source files, within `timeout` seconds. Unlike other calls, this one can't be
+    /// interrupted, and does not park its thread if the interpreter exits.
+    #[pyo3(signature = (timeout, /))]
+    fn sources(&self, py: Python<'_>, timeout: f64) -> PyResult<Sources> {
+        let method = Operation::GetCode.method();
+        let arguments = concoord::Arguments::default();
+        let answer = py
+            .detach(|| self.client.call_with(method, &arguments, duration(timeout), &mut || false));
+        let answer = answer.map_err(|error| to_exception(py, &error))?;
+        Ok(sources_of(&decode_code(&answer)?))
     }
 
     /// Sends calls with one write. Does not wait for the results, which arrive in `gather`.
@@ -207,6 +218,17 @@ impl Client {
     #[pyo3(signature = (other, /))]
     fn shares_session(&self, other: &Self) -> bool {
         Arc::ptr_eq(self.shared(), other.shared())
+    }
+
+    /// Returns whether no other client shares the session.
+    fn is_only_user(&self) -> bool {
+        Arc::strong_count(self.shared()) == 1
+    }
+
+    /// Returns whether the end of the session would cut off a call, or release something of a
+    /// built-in object.
+    fn holds_something(&self, py: Python<'_>) -> bool {
+        py.detach(|| self.client.holds_something())
     }
 
     /// Encodes a call for a transaction that already has `count` calls.
@@ -453,6 +475,15 @@ fn duration(timeout: f64) -> Duration {
     Duration::from_secs_f64(timeout.min(TIMEOUT_SECONDS_MAX))
 }
 
+fn decode_code(answer: &Value) -> PyResult<Code> {
+    Code::from_value(answer)
+        .ok_or_else(|| PyValueError::new_err("the replica has another release of ConCoord"))
+}
+
+fn sources_of(code: &Code) -> Sources {
+    code.sources.iter().map(|(file, text)| (file.clone(), text.to_vec())).collect()
+}
+
 fn class_of(py: Python<'_>, proxy: Option<&Py<PyType>>) -> PyResult<String> {
     proxy.map_or(Ok(String::new()), |proxy| proxy.getattr(py, "_class")?.extract(py))
 }
@@ -556,6 +587,11 @@ impl Client {
         check_client_is_allowed(method.py())?;
         let declaration = self.declaration();
         warn_of_misplaced_timeout(declaration, method.to_str()?, args, kwargs)?;
+        if let Some(declaration) = declaration
+            && folders::creates_ephemeral(declaration, method.to_str()?, args, kwargs)?
+        {
+            self.client.ledger_handle().note_ephemeral();
+        }
         let (args, kwargs) = in_seconds(declaration, method.to_str()?, args, kwargs)?;
         let given = self.with_listed_defaults(method, Arguments { args, kwargs })?;
         let Arguments { args, kwargs } = given;

@@ -29,6 +29,8 @@ mod _concoord {
     #[pymodule_export]
     use super::client::exit::{before_fork, close_all};
     #[pymodule_export]
+    use super::client::folders::{fail_clients_of_folder, is_on_nfs};
+    #[pymodule_export]
     use super::client::gather::Gather;
     #[pymodule_export]
     use super::client::history_page::{OtherReplicas, history_page};

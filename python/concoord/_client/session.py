@@ -20,7 +20,7 @@ from concoord._base.search import Search, only_name
 from concoord._client import object_proxy
 from concoord._client.blocking import finish
 from concoord._client.event_readers import OF_CLASS, AsyncEvents, Events
-from concoord._client.folder.presence import leave_unused_folders
+from concoord._client.folder.presence import kept_client, leave_unused_folders
 from concoord._client.history_records import History
 from concoord._client.index_rows import Rows
 from concoord._client.object_names import ObjectNames, _dotted_name, class_client
@@ -488,7 +488,8 @@ class _Listener:
     """
 
     def __init__(self, client: Client, callback: Callable[[str], object]) -> None:
-        self._client = weakref.ref(client)
+        # The session with a folder outlives its `Session` while a proxy uses it.
+        self._clients = [weakref.ref(it) for it in (client, kept_client(client)) if it is not None]
         self._callback = callback
         self._before, _ = _state(client)
         self._losses = client.health()[3]
@@ -496,7 +497,7 @@ class _Listener:
     def run(self) -> None:
         while self._before != "closed":
             time.sleep(POLL_SECONDS)
-            client = self._client()
+            client = self._living_client()
             if client is None:
                 return
             state, _ = _state(client)
@@ -508,6 +509,10 @@ class _Listener:
             self._losses = losses
             if state != self._before:
                 self._report(state)
+
+    def _living_client(self) -> Client | None:
+        clients = (reference() for reference in self._clients)
+        return next((it for it in clients if it is not None), None)
 
     def _report(self, state: str) -> None:
         self._before = state

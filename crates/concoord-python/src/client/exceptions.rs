@@ -40,6 +40,7 @@ pub(crate) fn to_exception(py: Python<'_>, error: &Error) -> PyErr {
         Error::Refusal(Refusal::ObjectCrashed) => "ObjectCrashedError",
         Error::Refusal(Refusal::TooLarge { .. }) | Error::TooLarge { .. } => "TooLargeError",
         Error::Refusal(Refusal::Denied(_)) | Error::Denied(_) => "AccessDeniedError",
+        Error::Refused(_) if error.is_folder_gone() => "FolderError",
         Error::Refusal(_) | Error::Refused(_) => "RefusedError",
         Error::Decode(_) => "ConcoordError",
         Error::Closed => "ClosedError",

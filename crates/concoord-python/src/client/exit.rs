@@ -60,8 +60,15 @@ pub(crate) fn is_exiting() -> bool {
 /// mutex.
 #[pyfunction]
 pub(crate) fn before_fork() {
-    let clients = CLIENTS.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    clients.iter().filter_map(Weak::upgrade).for_each(|client| client.before_fork());
+    for client in clients() {
+        client.before_fork();
+    }
+}
+
+/// Returns all clients of this process. The caller must have the interpreter lock.
+pub(crate) fn clients() -> Vec<Arc<Client>> {
+    let clients = CLIENTS.lock().unwrap_or_else(PoisonError::into_inner);
+    clients.iter().filter_map(Weak::upgrade).collect()
 }
 
 /// Registers a client to be closed at exit.

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use concoord_core::format::durable::Snapshot;
 use concoord_core::replica::LogTail;
 
-use super::data_folder::{LOCK, OPEN_FOLDER};
+use super::data_folder::OPEN_FOLDER;
+use super::folder_watch::LOCK;
 use super::identity_file::{FolderOwner, IDENTITY};
 use super::kept_copies::copy_files;
 use super::storage_error::StorageError;

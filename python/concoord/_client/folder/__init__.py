@@ -11,5 +11,6 @@ its holder dies, so a crash leaves nothing to clean up.
   program then starts a replica, and passes the lock on to it.
 - The program that prints the replica's output holds the lock on `console`.
 
-The last three files are in the subfolder `concoord-open`.
+The last three files are in the subfolder `concoord-open`, and so is the replica's Unix socket. So
+programs in different containers share a folder like any others.
 """

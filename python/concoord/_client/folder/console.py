@@ -59,12 +59,17 @@ class Console:
             self._shown_bytes = os.fstat(log.descriptor).st_size
         return True
 
-    def show_news(self) -> None:
-        """Write the new lines of the log to standard error, if this process holds the lock."""
+    def show_news(self) -> bool:
+        """Write the new lines of the log to standard error, if this process holds the lock.
+
+        Return whether there were any.
+        """
         if self._lock is None or not self._lock.is_open:
-            return
+            return False
+        has_news = False
         with self._folder.file(LOG) as log:
             while news := os.pread(log.descriptor, _LOG_BYTES_MAX, self._shown_bytes):
+                has_news = True
                 self._shown_bytes += len(news)
                 # The program may have closed `sys.stderr`, or it may be `None`.
                 with contextlib.suppress(OSError, ValueError, AttributeError):
@@ -72,6 +77,7 @@ class Console:
             if self._shown_bytes > _LOG_BYTES_MAX:
                 os.ftruncate(log.descriptor, 0)
                 self._shown_bytes = 0
+        return has_news
 
     def close(self) -> None:
         """Release the console lock, so that another program can print the log."""

@@ -8,9 +8,11 @@ import ipaddress
 import os
 import time
 from typing import TYPE_CHECKING
+from urllib.parse import quote
 
 from concoord._base.no_fork import no_fork
 from concoord._client.folder.locks import POLL_SECONDS, PrivateFile, try_lock
+from concoord._concoord import is_on_nfs
 from concoord.exception import FolderError
 
 if TYPE_CHECKING:
@@ -19,7 +21,7 @@ if TYPE_CHECKING:
 OWN_FOLDER = "concoord-open"
 """The subfolder for the files of `concoord.open`.
 
-`crates/concoord-server/src/storage/data_folder.rs` has the same name, and must be kept in step.
+`crates/concoord/src/transport/folder_socket.rs` has the same name, and must be kept in step.
 """
 
 _DYING_SECONDS = 1
@@ -49,6 +51,9 @@ class Folder:
         identity = f"{self._status.st_dev} {self._status.st_ino}".encode()
         number = int.from_bytes(hashlib.blake2b(identity, digest_size=8).digest(), "big")
         self.address = f"[{ipaddress.IPv6Address(_ADDRESS_PREFIX | number)}]:1"
+        """The name of the replica. Only programs in the replica's container reach it by that."""
+        self.bootstrap = f"{self.address}?folder={quote(os.fsencode(path))}"
+        """What clients and commands connect to. It also leads to the socket in the folder."""
 
     @property
     def own_path(self) -> Path:
@@ -74,16 +79,24 @@ class Folder:
         return os.open(f"{OWN_FOLDER}/{name}", flags, 0o600, dir_fd=self.descriptor)
 
     def check_usable(self) -> None:
-        """Raise `FolderError` if the folder belongs to another user, or has unrelated files.
+        """Raise `FolderError` if the folder is another user's, is on NFS, or is not for ConCoord.
 
-        The check changes nothing in the folder.
+        The check changes nothing in the folder. It ignores hidden files, and all files of others in
+        a folder that a replica has used.
         """
         if self._status.st_uid != os.geteuid():
             raise FolderError(
                 f"{self.path} belongs to user {self._status.st_uid}: run the program as that "
                 "user, or serve the folder with `concoord replica` and open its address"
             )
-        names = set(os.listdir(self.descriptor)) - {"lost+found"}  # noqa: PTH208 - no path
+        if is_on_nfs(self.path):
+            raise FolderError(
+                f"{self.path} is on NFS, whose file locks can't coordinate the programs of a "
+                "folder: move the folder to a local disk. Programs on several hosts need "
+                "`concoord replica`"
+            )
+        listed = os.listdir(self.descriptor)  # noqa: PTH208 - no path
+        names = {name for name in listed if not name.startswith(".")} - {"lost+found"}
         if names and not names & {"identity", "lock", OWN_FOLDER}:
             raise FolderError(
                 f"{self.path} contains {min(names)}, which is not a file of ConCoord: name a new "
@@ -110,6 +123,10 @@ class Folder:
                         "address instead, or stop it"
                     )
                 time.sleep(POLL_SECONDS)
+
+    def has_socket(self) -> bool:
+        """Return whether a replica has put its socket into the folder."""
+        return any(self.own_path.glob("socket-*"))
 
     def check_path(self) -> None:
         """Raise `FolderError` if the path no longer leads to the folder that was opened."""

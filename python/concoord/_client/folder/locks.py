@@ -12,6 +12,8 @@ from concoord._base.no_fork import no_fork
 if TYPE_CHECKING:
     from typing_extensions import Self
 
+    from concoord._client.folder.notices import Notice
+
 POLL_SECONDS = 0.005
 
 _open_files: set[PrivateFile] = set()
@@ -61,12 +63,13 @@ def try_lock(descriptor: int, kind: int = fcntl.LOCK_EX) -> bool:
     return True
 
 
-def wait_for_lock(descriptor: int, kind: int = fcntl.LOCK_EX) -> None:
+def wait_for_lock(descriptor: int, kind: int, notice: Notice) -> None:
     """Wait until a file can be locked, and lock it.
 
     This polls, because under gevent a blocking `flock` would stop all greenlets.
     """
     while not try_lock(descriptor, kind):
+        notice.say_if_due()
         time.sleep(POLL_SECONDS)
 
 

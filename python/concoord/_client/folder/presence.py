@@ -7,9 +7,9 @@ exits. The docstring of this package explains the file locks.
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import os
-import sys
 import threading
 import time
 from typing import TYPE_CHECKING, NamedTuple
@@ -19,24 +19,30 @@ from concoord._client.folder.console import Console
 from concoord._client.folder.files import Folder
 from concoord._client.folder.launcher import PROGRAMS, REPLICA, Launcher
 from concoord._client.folder.locks import POLL_SECONDS, try_lock, wait_for_lock
-from concoord._concoord import Client
+from concoord._client.folder.marker import Marker
+from concoord._client.folder.notices import Notice, say
+from concoord._client.folder.sessions import Sessions
+from concoord._concoord import Client, fail_clients_of_folder
 from concoord.exception import CallTimeoutError, FolderError, UnreachableError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
-_WATCH_SECONDS = 0.1
-"""How often a program checks that the replica is running, and prints the replica's new output."""
+_WATCH_SECONDS = 0.5
+"""How often a program checks the folder and its replica, and prints the replica's new output."""
+
+_BUSY_WATCH_SECONDS = 0.1
+"""The same after the folder was opened, and after output. More output is likely then."""
+
+_BUSY_SECONDS = 2
+"""For how long the program then checks at the shorter interval."""
 
 _RETRY_SECONDS = 5
 """How long to wait before the next attempt, after a restart of the replica has failed."""
 
 _END_SECONDS_MAX = 10
 """How long the last program to leave a folder waits for the replica to exit."""
-
-_QUIET_SECONDS = 30
-"""After waiting this long for another program to finish opening a folder, print a notice."""
 
 _ANSWER_SECONDS_MAX = 300
 """The longest wait for a replica to answer when a folder is opened, even if calls have no limit."""
@@ -65,47 +71,53 @@ def opening(path: Path, classes: Sequence[str], timeout: float) -> Iterator[Open
         folder = Folder(path)
         with contextlib.closing(folder):
             folder.check_usable()
-            client = Client.patient(folder.address, timeout)
+            # The files of this folder may have been replaced just now.
+            if earlier := _by_address.get(folder.address):
+                earlier.leave_if_gone()
+            client = Client.patient(folder.bootstrap, timeout)
             try:
                 with folder.gate() as gate:
-                    _pass_gate(gate.descriptor, path)
+                    # There is no time limit, because the holder may be running a long migration.
+                    notice = Notice(f"another program that is opening {path}")
+                    wait_for_lock(gate.descriptor, fcntl.LOCK_EX, notice)
                     yield _enter(folder, client, classes)
             except BaseException:
                 client.close()
                 leave_unused_folders()
                 raise
-    except (PermissionError, NotADirectoryError, FileNotFoundError) as error:
+    except (NotADirectoryError, FileNotFoundError) as error:
         raise FolderError(f"{path} can't be opened: {error.strerror}") from error
+    except OSError as error:
+        if not isinstance(error, PermissionError) and error.errno != errno.EROFS:
+            raise
+        raise FolderError(
+            f"{path} can't be opened: {error.strerror}. A program must be able to write there, "
+            "even if it only reads: make the folder writable, or open a copy in a writable place"
+        ) from error
+
+
+def kept_client(client: Client) -> Client | None:
+    """For a session with a folder, return a client that lives as long as the session."""
+    kept = (it.sessions.find(client) for it in list(_by_address.values()))
+    return next((it for it in kept if it is not None), None)
 
 
 def leave_unused_folders() -> None:
     """Stop using each data folder for which this process has closed all its sessions."""
     for presence in list(_by_address.values()):
         with no_fork:
-            presence.clients = [it for it in presence.clients if it.health()[0] != "closed"]
-            if presence.clients or not _by_address.pop(presence.folder.address, None):
+            if presence.sessions.keep_folder_open() or not presence.unregister():
                 continue
         presence.leave()
 
 
 def leave_all_folders() -> None:
     """Stop using all data folders, even if their sessions are open. Call this before exiting."""
-    while _by_address:
-        _, presence = _by_address.popitem()
+    with no_fork:
+        presences = list(_by_address.values())
+        _by_address.clear()
+    for presence in presences:
         presence.leave()
-
-
-def _pass_gate(gate: int, path: Path) -> None:
-    """Take the gate: the lock that lets only one program at a time open the folder.
-
-    There is no time limit, because the holder of the lock may be running a long migration.
-    """
-    end = time.monotonic() + _QUIET_SECONDS
-    while not try_lock(gate):
-        if time.monotonic() > end:
-            sys.stderr.write(f"concoord: waiting for another program that is opening {path}\n")
-            wait_for_lock(gate)
-        time.sleep(POLL_SECONDS)
 
 
 def _enter(folder: Folder, client: Client, classes: Sequence[str]) -> Opening:
@@ -119,12 +131,13 @@ def _enter(folder: Folder, client: Client, classes: Sequence[str]) -> Opening:
         folder.own_path.mkdir(0o700)
     with no_fork:
         presence = _by_address.get(folder.address) or _Presence(Folder(folder.path))
-        presence.clients.append(client)
+        presence.sessions.add(client)
         _by_address[folder.address] = presence
     is_shared = presence.join()
     launcher = Launcher(folder)
     try:
-        _wait_for_replica(launcher, folder, classes, client.timeout)
+        with Notice(f"the replica of {folder.path} to start", is_routine=True).in_background():
+            _wait_for_replica(launcher, folder, classes, client.timeout)
     except FolderError:
         if is_first_time:
             # Remove the subfolder `concoord-open` that was just created. A replica of an earlier
@@ -132,6 +145,7 @@ def _enter(folder: Folder, client: Client, classes: Sequence[str]) -> Opening:
             _remove_own_files(folder)
         raise
     presence.watch()
+    presence.sessions.close_dropped()
     return Opening(client, folder, launcher, is_shared)
 
 
@@ -143,16 +157,26 @@ def _wait_for_replica(
     A replica that another program has started may die at any moment, so this checks repeatedly.
     """
     end = time.monotonic() + min(timeout, _ANSWER_SECONDS_MAX)
-    with contextlib.closing(Client.patient(folder.address, 0.5)) as probe:
+    with contextlib.closing(Client.patient(folder.bootstrap, 0.5)) as probe:
         while True:
             launcher.start_replica_if_none(classes)
             try:
                 probe.wait_until_connected()
             except (UnreachableError, CallTimeoutError) as error:
                 if time.monotonic() > end:
-                    raise FolderError(f"the replica of {folder.path} does not answer") from error
+                    raise _no_answer(folder) from error
             else:
                 return
+
+
+def _no_answer(folder: Folder) -> FolderError:
+    text = f"the replica of {folder.path} does not answer"
+    if folder.has_socket():
+        return FolderError(f"{text}: end the programs that have the folder open, and try again")
+    return FolderError(
+        f"{text}, and has no socket in the folder. To share the folder with another container, "
+        "install ConCoord 2.4 or later in both, and use a volume that supports Unix sockets"
+    )
 
 
 def _remove_own_files(folder: Folder) -> None:
@@ -166,11 +190,12 @@ class _Presence:
 
     def __init__(self, folder: Folder) -> None:
         self.folder = folder
-        self.clients: list[Client] = []
+        self.sessions = Sessions()
         # Forked children inherit this descriptor and its lock, so the folder stays open for them.
         self._programs = folder.open_for_forks(PROGRAMS)
         self._console = Console(folder)
         self._launcher = Launcher(folder)
+        self._marker: Marker | None = None
         self._watcher: threading.Thread | None = None
         self._has_left = threading.Event()
         self.has_forked = False
@@ -184,23 +209,32 @@ class _Presence:
 
         If a replica is shutting down, it holds that lock exclusively, so this waits for its exit.
         """
-        wait_for_lock(self._programs, fcntl.LOCK_SH)
+        notice = self._notice_of_end()
+        wait_for_lock(self._programs, fcntl.LOCK_SH, notice)
         is_alone = try_lock(self._programs)
-        wait_for_lock(self._programs, fcntl.LOCK_SH)
+        wait_for_lock(self._programs, fcntl.LOCK_SH, notice)
         self._console.claim()
         return self.has_forked or not is_alone
 
     def watch(self) -> None:
-        """Start the thread that restarts the replica whenever it exits, and prints its output."""
+        """Begin to watch the folder and its replica. The replica must have started."""
+        if self._marker is None:
+            self._marker = Marker(self.folder)
         if self._watcher is None:
-            self._watcher = threading.Thread(target=self._run, name="concoord-folder", daemon=True)
-            self._watcher.start()
+            self._start_watcher()
 
     def watch_after_fork(self) -> None:
         """Start a new watcher thread in a forked child, since threads don't survive a fork."""
-        self._watcher = None
         self._has_left = threading.Event()
-        self.watch()
+        self._start_watcher()
+
+    def unregister(self) -> bool:
+        """Remove this from the open folders. Return false if another thread has done so."""
+        with no_fork:
+            if _by_address.get(self.folder.address) is not self:
+                return False
+            del _by_address[self.folder.address]
+            return True
 
     def leave(self) -> None:
         """Release the folder.
@@ -208,33 +242,73 @@ class _Presence:
         If this was the last program, wait until the replica has exited. The folder can then safely
         be copied or deleted.
         """
-        self._has_left.set()
-        if self._watcher is not None:
-            self._watcher.join()
+        self._stop_watcher()
         os.close(self._programs)
         # Ignore errors, because the folder may have been deleted in the meantime.
         with contextlib.suppress(OSError):
             self._wait_for_end()
             if self._watcher is not None:
                 self._console.show_news()
+        self._close_files()
+
+    def leave_if_gone(self) -> bool:
+        """If the folder was deleted or replaced, end its sessions, release it, and return true."""
+        with no_fork:
+            if self._marker is None or not self._marker.is_gone() or not self.unregister():
+                return False
+            say(fail_clients_of_folder(self.folder.address, self.folder.path))
+        self._stop_watcher()
+        os.close(self._programs)
+        self._close_files()
+        return True
+
+    def _start_watcher(self) -> None:
+        self._watcher = threading.Thread(target=self._run, name="concoord-folder", daemon=True)
+        self._watcher.start()
+
+    def _stop_watcher(self) -> None:
+        self._has_left.set()
+        if self._watcher is not None and self._watcher is not threading.current_thread():
+            self._watcher.join()
+
+    def _close_files(self) -> None:
+        if self._marker is not None:
+            self._marker.close()
         self._console.close()
         self.folder.close()
 
     def _run(self) -> None:
-        while not self._has_left.wait(_WATCH_SECONDS):
+        """Print the replica's output, restart the replica, and close dropped sessions."""
+        busy_until = time.monotonic() + _BUSY_SECONDS
+        while self._pause(_BUSY_WATCH_SECONDS if time.monotonic() < busy_until else _WATCH_SECONDS):
             try:
                 self._console.claim()
-                self._console.show_news()
+                if self._console.show_news():
+                    busy_until = time.monotonic() + _BUSY_SECONDS
                 self._launcher.start_replica_if_none()
             except (FolderError, OSError) as error:
-                sys.stderr.write(
-                    f"concoord: can't keep the replica of {self.folder.path} running, and will "
-                    f"try again in {_RETRY_SECONDS} seconds: {error}\n"
+                # The folder may be half deleted. Then the error is not worth a message.
+                if not self._pause(_WATCH_SECONDS):
+                    return
+                say(
+                    f"can't keep the replica of {self.folder.path} running, and will try again in "
+                    f"{_RETRY_SECONDS} seconds: {error}"
                 )
-                self._has_left.wait(_RETRY_SECONDS)
+                if not self._pause(_RETRY_SECONDS):
+                    return
+            else:
+                self.sessions.close_dropped()
+
+    def _pause(self, seconds: float) -> bool:
+        """Wait in the watcher thread. Return false if the folder has been left, or is gone."""
+        return not self._has_left.wait(seconds) and not self.leave_if_gone()
+
+    def _notice_of_end(self) -> Notice:
+        return Notice(f"the replica of {self.folder.path} to save and end", is_routine=True)
 
     def _wait_for_end(self) -> None:
         end = time.monotonic() + _END_SECONDS_MAX
+        notice = self._notice_of_end()
         with self.folder.gate() as gate, self.folder.file(REPLICA) as replica:
             # If another program is opening the folder, don't wait. That program either keeps the
             # replica running, or waits for its exit itself.
@@ -243,6 +317,7 @@ class _Presence:
             while time.monotonic() < end and not try_lock(replica.descriptor):
                 if self._has_other_programs():
                     return
+                notice.say_if_due()
                 time.sleep(POLL_SECONDS)
 
     def _has_other_programs(self) -> bool:

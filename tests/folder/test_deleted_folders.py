@@ -1,0 +1,106 @@
+"""A data folder that is deleted, replaced or moved while it is open."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+from typing import TYPE_CHECKING
+
+import pytest
+from support.folders import OPEN, Project
+from support.processes import runs
+from support.waiting import until
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+GONE = "was deleted or replaced while it was open"
+
+PROGRAM = f"""{OPEN}
+import pickle, threading
+copy = pickle.loads(pickle.dumps(db.get(shop.Cart, "ada")))
+
+def outcome(call, *arguments):
+    try:
+        return call(*arguments)
+    except Exception as error:
+        return f"{{type(error).__name__}}: {{error}}"
+
+def is_watching():
+    return "concoord-folder" in [it.name for it in threading.enumerate()]
+"""
+
+
+def delete(data: Path) -> None:
+    # The program or the replica may create a file meanwhile.
+    until(lambda: shutil.rmtree(data, ignore_errors=True) or not data.exists())
+
+
+def empty(data: Path) -> None:
+    for file in data.iterdir():
+        if file.is_file():
+            file.unlink(missing_ok=True)
+
+
+def replace(data: Path) -> None:
+    data.rename(data.with_name("old"))
+    data.mkdir()
+
+
+@pytest.mark.parametrize("destroy", [delete, empty, replace])
+def test_calls_raise_and_the_program_says_why_once(project: Project, destroy, capfd) -> None:
+    waiter = """
+lock, waited = db.get(concoord.proxy.Lock, "door"), []
+lock.acquire()
+wait = db.get(concoord.proxy.Event, "never").wait
+waiter = threading.Thread(target=lambda: waited.append(outcome(wait)))
+waiter.start()
+"""
+    with project.running(PROGRAM + "import concoord.proxy" + waiter) as program:
+        assert program.ask("copy.add(1)") == "1"
+        replica = project.replica()
+        destroy(project.data)
+        until(lambda: program.ask("is_watching()") == "False")
+        for call in "outcome(cart.add, 2)", "outcome(copy.add, 2)", "waiter.join() or waited[0]":
+            assert program.ask(call).startswith(f"FolderError: {project.data} {GONE}")
+        assert program.ask("lock.lost") == "True"
+        until(lambda: not runs(replica))
+    assert capfd.readouterr().err.count(GONE) == 1
+
+
+def test_replica_ends_by_itself_and_writes_nothing_to_the_new_folder(project: Project) -> None:
+    with project.running(OPEN) as program:
+        assert program.ask("cart.add(1)") == "1"
+        replica = project.replica()
+        os.kill(program.process.pid, signal.SIGSTOP)
+        replace(project.data)
+        until(lambda: not runs(replica))
+    assert list(project.data.iterdir()) == []
+    assert GONE in (project.folder / "old/concoord-open/log").read_text()
+
+
+def test_program_can_empty_its_folder_and_open_it_again_at_once(project: Project) -> None:
+    again = """
+import os, shutil
+cart.add(1)
+os.mkdir("old")
+for name in os.listdir("data"):
+    os.rename(f"data/{name}", f"old/{name}")
+print(concoord.open("./data", shop).get(shop.Cart, "ada").add(2), outcome(cart.add, 3))
+"""
+    assert project.output(PROGRAM + again).startswith("1 FolderError")
+
+
+def test_moved_folder_loses_nothing(project: Project) -> None:
+    moved = project.folder / "moved"
+    with project.running(PROGRAM + "import time") as program:
+        assert program.ask("cart.add(1)") == "1"
+        project.data.rename(moved)
+        # Both the program and the replica check the folder in this time.
+        assert program.ask("time.sleep(1.2) or cart.add(2)") == "2"
+        assert program.ask("concoord.open('./moved').get(shop.Cart, 'ada').add(3)") == "3"
+    until(lambda: not project.processes())
+    assert not list(moved.glob("*/socket-*"))
+    moved.rename(project.data)
+    assert project.output(OPEN + "print(cart.show())") == "[1, 2, 3]"
