@@ -93,7 +93,7 @@ def address_for(place: str) -> str:
     if folder is None or not _has_data(folder):
         return place
     with opening(_path(folder).resolve(), (), _TIMEOUT_SECONDS) as opened:
-        return opened.folder.address
+        return opened.folder.bootstrap
 
 
 def _run_with_name(arguments: list[str], name: str) -> int:

@@ -69,7 +69,9 @@ def install(opening: Opening, classes: Sequence[str], policy: UpgradePolicy) -> 
 
 def _stored_code(opening: Opening) -> _StoredCode:
     # Use a temporary client, so that the user's session does not begin before its first call.
-    with contextlib.closing(Client.patient(opening.folder.address, opening.client.timeout)) as own:
+    with contextlib.closing(
+        Client.patient(opening.folder.bootstrap, opening.client.timeout)
+    ) as own:
         return _StoredCode(*own.code())
 
 
@@ -126,7 +128,8 @@ def _upgrade(
     arguments += _options(stored, classes)
     outcome = run_upgrade(opening, arguments, f"installing {', '.join(differences)} in {path}")
     if not outcome.has_succeeded:
-        reason = outcome.reason.replace(opening.folder.address, str(path))
+        reason = outcome.reason.replace(opening.folder.bootstrap, str(path))
+        reason = reason.replace(opening.folder.address, str(path))
         command = _command_line(opening, stored, classes or differences)
         if outcome.earlier_backup:
             advice = _restore_advice(opening, outcome.earlier_backup)

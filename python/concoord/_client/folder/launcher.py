@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from concoord._base.no_fork import no_fork
 from concoord._client.folder.console import CONSOLE, LOG, shown
+from concoord._client.folder.interpreter import python_program
 from concoord._client.folder.locks import PrivateFile, try_lock
 from concoord.exception import FolderError
 
@@ -99,7 +100,7 @@ class Launcher:
             with no_fork:
                 errors = PrivateFile(os.dup(notes.fileno()))
             with errors:
-                arguments = [*command, "-b", self._folder.address]
+                arguments = [*command, "-b", self._folder.bootstrap]
                 self._spawn(arguments, lifeline.reader, output.writer, errors)
             output.writer.close()
             result = _read(output.reader, until=None, follow=follow)
@@ -137,10 +138,11 @@ class Launcher:
     def _spawn(self, command: Sequence[str], *streams: PrivateFile) -> None:
         script = Path(__file__).with_name("child.py")
         programs = self._folder.own_path / PROGRAMS
+        python = python_program()
         # Use `posix_spawn`, because it runs no fork handlers. Under gevent, `subprocess` would.
         process = os.posix_spawn(
-            sys.executable,
-            [sys.executable, str(script), str(self._current_folder), str(programs), *command],
+            python,
+            [python, str(script), str(self._current_folder), str(programs), *command],
             self._environment,
             file_actions=[(os.POSIX_SPAWN_DUP2, it.descriptor, n) for n, it in enumerate(streams)],
             setsigmask=(),
