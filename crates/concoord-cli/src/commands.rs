@@ -13,6 +13,8 @@ pub(crate) mod check;
 pub(crate) mod classes;
 pub(crate) mod clock;
 #[cfg(feature = "gateway")]
+pub(crate) mod console;
+#[cfg(feature = "gateway")]
 pub(crate) mod dev;
 #[cfg(feature = "dns")]
 pub(crate) mod dns;

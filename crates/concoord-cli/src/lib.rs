@@ -37,7 +37,7 @@ use commands::{
     supervise, timers, top, upgrade, worker,
 };
 #[cfg(feature = "gateway")]
-use commands::{dev, gateway};
+use commands::{console, dev, gateway};
 #[cfg(feature = "route53")]
 use commands::{route53, route53_keys};
 use concoord_auth::contains_secret;
@@ -48,7 +48,8 @@ use options::parse;
 use output::note;
 
 /// The subcommands that a build may lack, each with its Cargo feature.
-const OPTIONAL_COMMANDS: [(&str, &str); 7] = [
+const OPTIONAL_COMMANDS: [(&str, &str); 8] = [
+    ("console", "gateway"),
     ("dev", "gateway"),
     ("dns", "dns"),
     ("etcd", "etcd"),
@@ -132,6 +133,12 @@ enum Command {
     /// The gateway needs no key: each request carries a token of `concoord key client`.
     #[cfg(feature = "gateway")]
     Gateway(gateway::Options),
+    /// Show a folder or a cluster in the browser, until Ctrl-C
+    ///
+    /// The command prints a link. The console has the rights of the user who runs the command, and
+    /// serves only this host. Other programs may use the folder meanwhile.
+    #[cfg(feature = "gateway")]
+    Console(console::Options),
     /// Call a method of the object
     Call(call::Options),
     /// List the classes of a cluster and their code, or write their stored source
@@ -297,6 +304,8 @@ fn run(
         Some(Command::Dev(options)) => dev::run(&options, own_program()?, python.as_deref()),
         #[cfg(feature = "gateway")]
         Some(Command::Gateway(options)) => gateway::run(&options, compat),
+        #[cfg(feature = "gateway")]
+        Some(Command::Console(options)) => console::run(&options, compat),
         Some(Command::Upgrade(options)) => upgrade::run(&options, python),
         Some(Command::Replica(options)) => replica::run(&options, python, None),
         Some(Command::Restore(options)) => restore::run(&options, python),

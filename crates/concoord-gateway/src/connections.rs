@@ -28,6 +28,7 @@ use tokio::time::{interval, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use crate::GatewayConfig;
+use crate::owner::Owner;
 use crate::peer::HttpPeer;
 use crate::routes::Gateway;
 
@@ -81,12 +82,26 @@ pub fn serve(
     config: GatewayConfig,
 ) -> Pin<Box<dyn Future<Output = Infallible>>> {
     // Without the box, the caller's crate would compile the whole gateway.
-    Box::pin(accept_all(listener, config))
+    Box::pin(accept_all(listener, config, None))
 }
 
-async fn accept_all(listener: TcpListener, mut config: GatewayConfig) -> Infallible {
+/// Like [`serve`], but accepts only the token of the owner, and gives it the rights that
+/// [`GatewayConfig::bootstrap`] has.
+pub fn serve_owner(
+    listener: TcpListener,
+    config: GatewayConfig,
+    owner: Owner,
+) -> Pin<Box<dyn Future<Output = Infallible>>> {
+    Box::pin(accept_all(listener, config, Some(owner)))
+}
+
+async fn accept_all(
+    listener: TcpListener,
+    mut config: GatewayConfig,
+    owner: Option<Owner>,
+) -> Infallible {
     let tls = config.certificate.take().map(|certificate| certificate.0);
-    let gateway = Rc::new(Gateway::new(config));
+    let gateway = Rc::new(Gateway::new(config, owner));
     let mut strangers = VecDeque::<(Weak<HttpPeer>, AbortHandle)>::new();
     let mut ticks = interval(TICK);
     loop {
@@ -127,7 +142,7 @@ async fn accept_all(listener: TcpListener, mut config: GatewayConfig) -> Infalli
 #[doc(hidden)]
 pub async fn serve_stream(stream: impl AsyncRead + AsyncWrite + Unpin, config: GatewayConfig) {
     let peer = HttpPeer { ip: [127, 0, 0, 1].into(), permit: OnceLock::new() };
-    drop(serve_http(Rc::new(Gateway::new(config)), stream, Arc::new(peer)).await);
+    drop(serve_http(Rc::new(Gateway::new(config, None)), stream, Arc::new(peer)).await);
 }
 
 async fn serve_socket(

@@ -9,7 +9,7 @@
 //!
 //! The gateway has no key and no rights of its own. Each request carries a token, and the gateway
 //! connects to the replicas with that token. So the replicas check rights, quotas and revocations
-//! as they do for any client.
+//! as they do for any client. The exception is the gateway of `concoord console`; see [`Owner`].
 //!
 //! Idempotency keys are part of the replicated state, so a request may be repeated at any gateway.
 //! Only sessions belong to one gateway.
@@ -30,6 +30,7 @@ mod known_cluster;
 mod objects;
 mod openapi;
 mod overview;
+mod owner;
 mod peer;
 mod problem;
 mod query;
@@ -50,7 +51,8 @@ use concoord_protocol::address::Address;
 pub use concoord_auth::pem_files::CertificateError;
 pub use concoord_os::Compat;
 
-pub use self::connections::{Certificate, serve, serve_stream};
+pub use self::connections::{Certificate, serve, serve_owner, serve_stream};
+pub use self::owner::Owner;
 pub use self::site::{AllowedOrigin, OriginError};
 
 /// The configuration of a gateway.

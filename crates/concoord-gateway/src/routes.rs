@@ -13,6 +13,7 @@ use serde_json::{Value as Json, json};
 
 use crate::calls::HttpCall;
 use crate::endpoint::{Endpoint, JsonEndpoint};
+use crate::owner::Owner;
 use crate::peer::HttpPeer;
 use crate::problem::{Problem, ProblemKind};
 use crate::reply::{self, HttpReply};
@@ -31,8 +32,8 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
-    pub(crate) fn new(config: GatewayConfig) -> Self {
-        let tokens = Tokens::new(config.bootstrap.clone(), config.compat);
+    pub(crate) fn new(config: GatewayConfig, owner: Option<Owner>) -> Self {
+        let tokens = Tokens::new(config.bootstrap.clone(), config.compat, owner);
         Self { config, tokens, sessions: HttpSessions::default() }
     }
 

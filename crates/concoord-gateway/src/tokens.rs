@@ -25,6 +25,7 @@ use tokio::time::timeout;
 
 use crate::budget::Budget;
 use crate::known_cluster::{KnownCluster, two_clusters};
+use crate::owner::Owner;
 use crate::problem::{Problem, ProblemKind};
 use crate::request::{header, is_for_events};
 
@@ -52,6 +53,8 @@ const REPLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Tokens {
     bootstrap: Bootstrap,
+    /// If this is set, only the owner's token is valid.
+    owner: Option<Owner>,
     /// By the signed part of the token. Its holder can vary the rest.
     accepted: RefCell<HashMap<Vec<u8>, Rc<TokenClient>>>,
     checks: Semaphore,
@@ -86,10 +89,11 @@ pub(crate) struct Classes {
 }
 
 impl Tokens {
-    pub(crate) fn new(bootstrap: Bootstrap, compat: Compat) -> Self {
+    pub(crate) fn new(bootstrap: Bootstrap, compat: Compat, owner: Option<Owner>) -> Self {
         let checks = Semaphore::new(CHECKS_MAX);
         Self {
             bootstrap,
+            owner,
             accepted: RefCell::default(),
             checks,
             cluster: KnownCluster::default(),
@@ -116,6 +120,10 @@ impl Tokens {
 
     async fn check(&self, text: &str) -> Result<Rc<TokenClient>, Problem> {
         let token: Token = text.parse().map_err(|error| ProblemKind::InvalidToken.with(error))?;
+        if self.owner.as_ref().is_some_and(|owner| !owner.has_signed(&token)) {
+            return Err(ProblemKind::InvalidToken
+                .with("open the address that the running `concoord console` has printed"));
+        }
         if let Some(known) = self.find(&token) {
             match known.is_cluster_replaced().await {
                 Ok(false) => return Ok(known),
@@ -127,7 +135,10 @@ impl Tokens {
         let _permit = permit.map_err(|_| {
             ProblemKind::Unavailable.with("too many new tokens wait for their check")
         })?;
-        let bootstrap = self.bootstrap.with_token(token.clone());
+        let bootstrap = match self.owner {
+            Some(_) => self.bootstrap.clone(),
+            None => self.bootstrap.with_token(token.clone()),
+        };
         let (client, view) = connect(origin(None, "concoord gateway"), &bootstrap).await?;
         let cluster = view.cluster;
         self.cluster.follow(view, &bootstrap).await?;

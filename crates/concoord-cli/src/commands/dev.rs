@@ -37,7 +37,7 @@ use crate::class_modules;
 use crate::commands::gateway;
 use crate::commands::replica;
 use crate::commands::upgrade;
-use crate::exit::{EXIT_CODES, Exit, Failure};
+use crate::exit::{EXIT_CODES, Failure};
 use crate::options::cluster::BOOTSTRAP;
 use crate::options::parse::port_or_any;
 use crate::output::{note, say};
@@ -102,7 +102,7 @@ pub(crate) fn run(
         let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::failed)?;
         let mut terminate = signal(SignalKind::terminate()).map_err(Failure::failed)?;
         let mut hangup = signal(SignalKind::hangup()).map_err(Failure::failed)?;
-        let listener = listen(options.port).await?;
+        let listener = gateway::listen_on_loopback(options.port).await?;
         let ports = match options.replica_port {
             Some(port) => Ports::starting_at(port, replicas, "--replica-port")?,
             None => Ports::usual(replicas, "--replica-port")?,
@@ -227,17 +227,6 @@ async fn serve(
         reload::upgrade_on_change(cluster, files)
     )
     .0 {}
-}
-
-async fn listen(port: Option<u16>) -> Result<TcpListener, Failure> {
-    let default: SocketAddr = gateway::LISTEN.parse().expect("the default is an address");
-    match (TcpListener::bind((default.ip(), port.unwrap_or_else(|| default.port()))).await, port) {
-        (Ok(listener), _) => Ok(listener),
-        (Err(_), None) => TcpListener::bind((default.ip(), 0)).await.map_err(Failure::failed),
-        (Err(error), Some(port)) => {
-            Err(Failure::new(Exit::Bind, format!("Cannot bind to port {port}: {error}")))
-        }
-    }
 }
 
 /// Creates a key for this cluster alone, so that the printed token is invalid in other clusters.

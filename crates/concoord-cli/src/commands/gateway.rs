@@ -119,6 +119,18 @@ async fn listen(address: SocketAddr) -> Result<TcpListener, Failure> {
     })
 }
 
+/// Listens on a loopback port. The default is the usual port of a gateway, or else any free one.
+pub(crate) async fn listen_on_loopback(port: Option<u16>) -> Result<TcpListener, Failure> {
+    let default: SocketAddr = LISTEN.parse().expect("the default is an address");
+    match (TcpListener::bind((default.ip(), port.unwrap_or_else(|| default.port()))).await, port) {
+        (Ok(listener), _) => Ok(listener),
+        (Err(_), None) => TcpListener::bind((default.ip(), 0)).await.map_err(Failure::failed),
+        (Err(error), Some(port)) => {
+            Err(Failure::new(Exit::Bind, format!("Cannot bind to port {port}: {error}")))
+        }
+    }
+}
+
 /// Each HTTP connection and each session needs a file descriptor.
 pub(crate) fn raise_file_limit() {
     // If this fails, the gateway serves fewer clients.
