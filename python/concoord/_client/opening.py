@@ -95,7 +95,10 @@ def _client(
         return Client.patient(text, seconds)
     _refuse_in_hosted_code(folder)
     names = [name for name in map(_hosted_name, classes) if name not in BUILTIN_CLASSES]
-    with opening(Path(folder).expanduser().resolve(), names, seconds) as opened:
+    path = Path(folder).expanduser().resolve()
+    # With the names, a folder whose stored code no longer imports would get the present files.
+    keeps_code = upgrade == "never" and os.access(path / "identity", os.F_OK)
+    with opening(path, () if keeps_code else names, seconds) as opened:
         install(opened, names, upgrade)
     return opened.client
 

@@ -17,7 +17,8 @@ from concoord._base.program_warnings import warn
 from concoord._client.folder.earlier_files import note_upgrade
 from concoord._client.folder.ipython_edits import watch_files
 from concoord._client.folder.launcher import READY_MADE
-from concoord._client.folder.upgrade_command import run_upgrade, tell
+from concoord._client.folder.notices import say
+from concoord._client.folder.upgrade_command import run_upgrade
 from concoord._concoord import Client
 from concoord.exception import FolderError
 
@@ -140,13 +141,13 @@ def _upgrade(
         raise FolderError(f"the classes can't be installed in {path}: {reason}\n{advice}")
     installed = _stored_code(opening)
     if returned := note_upgrade(opening.folder, stored.sources, installed.sources):
-        tell(f"{path} goes back to an earlier version of {', '.join(returned)}.")
+        say(f"{path} goes back to an earlier version of {', '.join(returned)}.")
     for warning in outcome.warnings:
-        tell(f"Warning: {warning}")
+        say(f"Warning: {warning}")
     if outcome.earlier_backup:
-        tell(_restore_advice(opening, outcome.earlier_backup))
+        say(_restore_advice(opening, outcome.earlier_backup))
     if outcome.backup:
-        tell(f"The data before the migration is in {outcome.backup}.")
+        say(f"The data before the migration is in {outcome.backup}.")
     return installed
 
 

@@ -10,6 +10,9 @@ import json
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._client.folder.interpreter import python_program
+from concoord._client.folder.notices import say
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
@@ -76,7 +79,7 @@ class Outcome:
 
 def run_upgrade(opening: Opening, arguments: Sequence[str], title: str) -> Outcome:
     """Run the upgrade. Repeat it after a temporary failure, such as a restart of the replica."""
-    command = ["upgrade", *arguments, "--events", "--python", sys.executable]
+    command = ["upgrade", *arguments, "--events", "--python", python_program()]
     command += ["--backups", str(opening.folder.own_path)]
     for _ in range(_ATTEMPTS_MAX):
         outcome = Outcome(title)
@@ -88,13 +91,7 @@ def run_upgrade(opening: Opening, arguments: Sequence[str], title: str) -> Outco
     return outcome
 
 
-def tell(text: str) -> None:
-    """Write a line to standard error, unless the program has closed or removed that stream."""
-    with contextlib.suppress(OSError, ValueError, AttributeError):
-        sys.stderr.write(f"concoord: {text}\n")
-
-
 def _show_progress(text: str) -> None:
     with contextlib.suppress(OSError, ValueError, AttributeError):
         if sys.stderr.isatty():
-            tell(text)
+            say(text)
