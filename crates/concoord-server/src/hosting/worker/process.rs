@@ -387,8 +387,12 @@ async fn ask(
     write_frame(&request, &mut frame);
     let (socket, guard) = tables.serve()?;
     process.records = Some(guard);
-    state_pipes::send(&mut process.writer, &mut frame, socket).await?;
-    next(&mut process.reader).await
+    state_pipes::send(&mut process.writer, &mut frame, socket.try_clone()?).await?;
+    let answer = next(&mut process.reader).await;
+    // Keep a copy of the socket until the worker has received its own. The kernel of macOS may shut
+    // down a socket whose only reference is in an unread message.
+    drop(socket);
+    answer
 }
 
 fn program(command: &[OsString]) -> String {
