@@ -193,16 +193,18 @@ def _calls(calls, of: str, *, notes: bool = False) -> bytes:
 
 
 _NOT_REWOUND = b"\0"
-"""The last field of some requests. Workers of earlier releases ignore it."""
+"""A field at the end of some requests. Workers of earlier releases ignore it."""
+
+_NO_SALT = b"\0"
+"""The field after `_NOT_REWOUND` in requests that may change objects."""
 
 
 def apply(
     index: int, time_ms: int, calls, clock_ms=0, version=VERSION, of=COUNTER, *, notes=False
 ) -> bytes:
     times = varint(index) + varint(time_ms) + varint(clock_ms)
-    return frame(
-        varint(1) + times + bytes([version]) + _calls(calls, of, notes=notes) + _NOT_REWOUND
-    )
+    steps = _calls(calls, of, notes=notes)
+    return frame(varint(1) + times + bytes([version]) + steps + _NOT_REWOUND + _NO_SALT)
 
 
 def read(calls, time_ms=0, version=VERSION, of=COUNTER) -> bytes:
@@ -322,7 +324,8 @@ def compare_types(described: bytes) -> Restore:
 
 
 def migrate_page(page: bytes, version: int = VERSION, upgrade: int = 1) -> Restore:
-    made = Restore(frame(varint(12) + varint(upgrade) + bytes([0, 0, version]) + _NOT_REWOUND))
+    fields = varint(upgrade) + bytes([0, 0, version]) + _NOT_REWOUND + _NO_SALT
+    made = Restore(frame(varint(12) + fields))
     made.state = page
     return made
 

@@ -189,11 +189,12 @@ impl Journal {
     /// Adds a request of the replica. Returns an event for the replica if there is one at once.
     pub fn add(&mut self, action: WorkerAction) -> Option<Event> {
         match action {
-            WorkerAction::Apply { index, time_ms, rewound_ms, clock_ms, version, calls } => {
+            WorkerAction::Apply { index, time_ms, rewound_ms, salt, clock_ms, version, calls } => {
                 self.requests.push(ToWorker::Apply {
                     index,
                     time_ms,
                     rewound_ms,
+                    salt,
                     clock_ms,
                     version,
                     calls,

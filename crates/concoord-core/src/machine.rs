@@ -60,6 +60,7 @@ use concoord_protocol::quota::PerQuota;
 use concoord_protocol::retention::Erasure;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, ForkPoint, View};
+use concoord_protocol::worker::Salt;
 use concoord_store::Changes;
 
 pub(crate) use self::answer_hash::AnswerHash;
@@ -269,6 +270,11 @@ impl Machine {
         state.clock_ms = state.clock_ms.max(times.clock_ms);
     }
 
+    /// Sets the salt of the entry that is about to be applied. Its timers already need the salt.
+    pub(crate) const fn set_salt(&mut self, salt: Salt) {
+        self.state.salt = Some(salt);
+    }
+
     /// Begins an entry, after [`Machine::set_times`]. Timers that are due fire first.
     pub(crate) fn begin(&mut self, (index, term): (u64, u64), effects: &mut dyn FnMut(Effect)) {
         self.term = term;
@@ -338,6 +344,8 @@ impl Machine {
                 at.checkpoint();
                 at.emit(Effect::Comparison);
             }
+            // `set_salt` has applied it before the entry began.
+            Command::Salt(_) => {}
             Command::Retry(attempt) => steps.retry(at, attempt),
             Command::Publish(object, client) => self.start_publishing(object, client),
             Command::Skip(step) => steps.skip(at, step),

@@ -16,6 +16,7 @@ use crate::error::ExternalError;
 use crate::fingerprint::{Fingerprint, RULE};
 use crate::interface::Interface;
 use crate::value::Value;
+use crate::worker::Salt;
 
 /// Source files by their relative paths, such as `shop/rules.py`. Their total size is at most
 /// [`SOURCE_BYTES_MAX`](crate::limits::SOURCE_BYTES_MAX).
@@ -115,6 +116,9 @@ pub struct Migration {
     /// By how much operators had set the time back. It is decoded from the state, which has it anyway.
     #[serde(skip)]
     pub rewound_ms: u64,
+    /// The salt when the upgrade began. A state of version 5 encodes it after the rest.
+    #[serde(skip)]
+    pub salt: Option<Salt>,
 }
 
 /// How an upgrade runs. Anything but the default needs version 3.

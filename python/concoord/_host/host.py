@@ -214,6 +214,10 @@ class Host:
         blas.follow_rules()
         functions.follow_rules()
 
+    def set_secret(self, secret: bytes) -> None:
+        """Replace the key of the random numbers of methods, because the log has a new salt."""
+        determinism.set_secret(secret)
+
     # A method's random numbers are derived from the `repr` of `draws.step`. So the form of the
     # tuples below must never change, or logged calls would get other results.
 

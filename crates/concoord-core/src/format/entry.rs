@@ -12,6 +12,7 @@ use concoord_protocol::limits::ENTRY_FULL_BYTES;
 use concoord_protocol::quota::{PerQuota, Refusing};
 use concoord_protocol::unit::{Attempt, Culprit};
 use concoord_protocol::view::ReplicaId;
+use concoord_protocol::worker::Salt;
 use serde::{Deserialize, Serialize};
 
 /// A change of the replicated state.
@@ -81,6 +82,9 @@ pub enum Command {
     Retry(Attempt),
     /// As [`Command::Call`], for a client that gets no common values. Such a result fails the call.
     LimitedCall(Call, Lack),
+    /// Replace the salt. A leader puts this before the first other command of its term, in the same
+    /// entry. This and the following commands need version 5.
+    Salt(Salt),
 }
 
 /// Identifies a step of the worker on all replicas.
@@ -158,6 +162,7 @@ impl Command {
             | Self::DropOldEvents
             | Self::Compare
             | Self::Retry(_)
+            | Self::Salt(_)
             | Self::Fire(_)
             | Self::Wake => 32,
         }
@@ -189,6 +194,7 @@ impl fmt::Display for Command {
             Self::Keep(attempt) => write!(f, "keep step {}", attempt.step),
             Self::Refuse(call) => write!(f, "refuse call {}.{}", call.session, call.sequence),
             Self::DropOldEvents => f.write_str("drop old events"),
+            Self::Salt(_) => f.write_str("salt"),
             Self::Compare => f.write_str("compare the copies"),
             Self::Retry(attempt) => write!(f, "retry step {}", attempt.step),
             Self::Penalize(_) | Self::PenalizeRead(..) => f.write_str("penalize a method"),

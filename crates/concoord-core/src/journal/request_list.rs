@@ -385,8 +385,8 @@ pub(super) fn calls_of(request: &ToWorker) -> &[HostedCall] {
 
 /// Returns a copy of the request with other calls.
 fn with_calls(request: &ToWorker, calls: Vec<HostedCall>) -> ToWorker {
-    if let ToWorker::Apply { index, time_ms, rewound_ms, clock_ms, version, .. } = *request {
-        ToWorker::Apply { index, time_ms, rewound_ms, clock_ms, version, calls }
+    if let ToWorker::Apply { index, time_ms, rewound_ms, salt, clock_ms, version, .. } = *request {
+        ToWorker::Apply { index, time_ms, rewound_ms, salt, clock_ms, version, calls }
     } else if let ToWorker::Read { time_ms, rewound_ms, version, .. } = *request {
         ToWorker::Read { time_ms, rewound_ms, version, calls }
     } else {

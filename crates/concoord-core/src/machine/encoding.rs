@@ -11,6 +11,7 @@ use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::quota::PerQuota;
 use concoord_protocol::version::{Version, Versions};
+use concoord_protocol::worker::Salt;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -116,6 +117,14 @@ struct Version4 {
     counted_reads: VecDeque<CallId>,
 }
 
+/// What version 5 encodes after the fields of version 4.
+#[derive(Default, Serialize, Deserialize)]
+struct Version5 {
+    salt: Option<Salt>,
+    /// The salt of the pending upgrade. A new leader may have replaced `salt` since the upgrade began.
+    upgrade_salt: Option<Salt>,
+}
+
 impl CapturedState {
     /// Decodes [`Snapshot::state`]. A state of version 1 may need the default class.
     pub(super) fn decode(encoded: &Bytes, default_class: &str) -> Result<Self, RestoreError> {
@@ -128,19 +137,24 @@ impl CapturedState {
             let ((state, sessions, late), objects) = decode(encoded)?;
             return Ok(Self { state, sessions, objects, late });
         }
-        let ((version3, version4), objects) = if encoded.first() == Some(&Version::V3.0) {
+        let ((version3, version4, version5), objects) = if encoded.first() == Some(&Version::V3.0) {
             let (version3, objects) = decode(encoded)?;
-            ((version3, Version4::default()), objects)
+            ((version3, Version4::default(), Version5::default()), objects)
+        } else if encoded.first() == Some(&Version::V4.0) {
+            let ((version3, version4), objects) = decode(encoded)?;
+            ((version3, version4, Version5::default()), objects)
         } else {
             decode(encoded)?
         };
         let Version4 { rewound_ms, counted_reads } = version4;
+        let Version5 { salt, upgrade_salt } = version5;
         let (state, sessions, late, containment, disks, previous_code, options, erasures, age) =
             version3;
-        let mut state = State { containment, previous_code, erasures, rewound_ms, ..state };
+        let mut state = State { containment, previous_code, erasures, rewound_ms, salt, ..state };
         state.containment.counted_reads = counted_reads;
         if let Some(upgrade) = &mut state.upgrade {
             upgrade.migration.rewound_ms = rewound_ms;
+            upgrade.migration.salt = upgrade_salt;
         }
         if let (Some(upgrade), Some(options)) = (&mut state.upgrade, options) {
             upgrade.migration.options = options;
@@ -170,7 +184,12 @@ impl CapturedState {
             }
             let counted_reads = containment.counted_reads.clone();
             let version4 = Version4 { rewound_ms: state.rewound_ms, counted_reads };
-            return encode(&(version3, version4), objects);
+            if state.view.version == Version::V4 {
+                return encode(&(version3, version4), objects);
+            }
+            let upgrade_salt = upgrade.as_ref().and_then(|it| it.migration.salt);
+            let version5 = Version5 { salt: state.salt, upgrade_salt };
+            return encode(&(version3, version4, version5), objects);
         }
         if state.has_store() {
             return encode(&(state, sessions, late), objects);

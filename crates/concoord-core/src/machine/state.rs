@@ -10,6 +10,7 @@ use concoord_protocol::code::{Code, Migration, PreviousCode, UpgradeId, UpgradeO
 use concoord_protocol::limits::{SESSION_CALLS_MAX, SESSION_WINDOW};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Cause, View};
+use concoord_protocol::worker::Salt;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -81,9 +82,12 @@ pub(crate) struct State {
     /// Grows with each erasure.
     #[serde(skip)]
     pub(crate) erasures: u64,
-    /// By how much operators have set `time_ms` back so far. Only version 4 encodes this.
+    /// By how much operators have set `time_ms` back so far. Versions from 4 on encode this.
     #[serde(skip)]
     pub(crate) rewound_ms: u64,
+    /// The last salt in the log. Versions from 5 on encode this.
+    #[serde(skip)]
+    pub(crate) salt: Option<Salt>,
 }
 
 impl State {
@@ -127,6 +131,7 @@ impl State {
             id: UpgradeId(self.step),
             time_ms: self.time_ms,
             rewound_ms: self.rewound_ms,
+            salt: self.salt,
             clock_ms: self.clock_ms,
             code,
             timeout,
@@ -221,6 +226,11 @@ impl State {
     /// Whether the cluster version has verdicts, blocks, turns of timers and refusals for overload.
     pub(super) fn has_containment(&self) -> bool {
         self.view.version >= Version::V3
+    }
+
+    /// Whether the cluster version lets leaders write salts to the log.
+    pub(crate) fn has_salts(&self) -> bool {
+        self.view.version >= Version::V5
     }
 
     /// Returns how far the number of a call may be above the first unacknowledged one of its session.

@@ -8,12 +8,13 @@ use concoord_protocol::message::HostedCall;
 use concoord_protocol::unit::Block;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, ReplicaId};
+use concoord_protocol::worker::Salt;
 use tracing::Level;
 
 use super::Replica;
 use crate::error::{FatalError, RestoreError};
 use crate::format::durable::{Content, Snapshot};
-use crate::format::entry::{Times, unpack};
+use crate::format::entry::{Command, Times, unpack};
 use crate::machine::{Catalog, Effect, Machine, TABLE};
 use crate::raft::{Committed, GENESIS};
 use crate::replica::base::{Actions, Base};
@@ -69,6 +70,9 @@ impl Replica {
         let old = Arc::clone(self.base.machine.catalog());
         self.snapshots.applied(commands.len(), data.len());
         self.base.machine.set_times(times);
+        if let Some(Command::Salt(salt)) = commands.first() {
+            self.base.machine.set_salt(*salt);
+        }
         let (machine, mut effects) = self.machine_at(index);
         effects.expected_calls = commands.len();
         // Timers that are due fire before the commands.
@@ -116,6 +120,7 @@ impl Replica {
             index,
             times: Times { time_ms: machine.state().time_ms, clock_ms: machine.state().clock_ms },
             rewound_ms: machine.state().rewound_ms,
+            salt: machine.state().salt,
             version,
             me,
             now,
@@ -219,6 +224,7 @@ struct EntryEffects<'a> {
     index: u64,
     times: Times,
     rewound_ms: u64,
+    salt: Option<Salt>,
     version: Version,
     me: ReplicaId,
     now: Duration,
@@ -240,11 +246,17 @@ impl EntryEffects<'_> {
                 self.calls.push(call);
             }
             Effect::HostDeferred(index, Times { time_ms, clock_ms }, call) => {
-                let rewound_ms = self.rewound_ms;
-                let version = self.version;
+                let Self { rewound_ms, salt, version, .. } = *self;
                 let calls = vec![call];
-                let apply =
-                    WorkerAction::Apply { index, time_ms, rewound_ms, clock_ms, version, calls };
+                let apply = WorkerAction::Apply {
+                    index,
+                    time_ms,
+                    rewound_ms,
+                    salt,
+                    clock_ms,
+                    version,
+                    calls,
+                };
                 self.actions.push(Action::Worker(apply));
             }
             Effect::Skip(number) => {
@@ -303,6 +315,7 @@ impl EntryEffects<'_> {
             index: self.index,
             time_ms: self.times.time_ms,
             rewound_ms: self.rewound_ms,
+            salt: self.salt,
             clock_ms: self.times.clock_ms,
             version: self.version,
             calls: std::mem::take(&mut self.calls),

@@ -20,6 +20,7 @@ use concoord_protocol::retention::Erasure;
 use concoord_protocol::unit::{Attempt, Culprit, Restrictions, SkippedUnit};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, Member, Process, ReplicaId, View};
+use concoord_protocol::worker::Salt;
 use concoord_store::{Checkpoint, NamedChanges, StoreError, Summaries, Tables};
 
 use crate::error::FatalError;
@@ -46,6 +47,11 @@ pub struct Config {
     /// Random bytes. If this replica creates a cluster, they become part of the replicated state,
     /// and all replicas derive [session passwords](concoord_protocol::call::SessionPassword) from them.
     pub session_secret: [u8; 32],
+    /// Random bytes that are new in each process. This replica writes them to the log in each term
+    /// that it leads.
+    pub salt: Salt,
+    /// Whether this replica serves a folder of `concoord.open`, and so is meant to be the only member.
+    pub stays_alone: bool,
     /// The interval of [`Event::Tick`].
     pub tick: Duration,
     /// Silence of the leader after which an election may start. A leader steps down if it has no
@@ -358,6 +364,7 @@ pub enum WorkerAction {
         time_ms: u64,
         /// By how much operators have set the time back so far.
         rewound_ms: u64,
+        salt: Option<Salt>,
         clock_ms: u64,
         version: Version,
         calls: Vec<HostedCall>,

@@ -130,6 +130,8 @@ pub(crate) struct Requests {
     proposed_at: Duration,
     /// Set while a leader collects calls for a larger entry.
     collects_until: Option<Duration>,
+    /// The last term in which this replica has proposed its salt.
+    salted_term: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

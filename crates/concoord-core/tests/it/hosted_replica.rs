@@ -24,6 +24,7 @@ use concoord_protocol::limits::{
 use concoord_protocol::message::{Answer, HostedCall, Request, StepProgress, Welcome};
 use concoord_protocol::unit::{Attempt, Culprit, MethodName};
 use concoord_protocol::view::{ClusterId, ForkPoint, Member, ReplicaId, Role, View};
+use concoord_protocol::worker::Salt;
 use concoord_store::{NamedChanges, Tables};
 
 use crate::list::LIST;
@@ -255,6 +256,8 @@ fn config(durable: bool) -> Config {
         compare_interval: Duration::from_secs(50),
         refused_is_dead: false,
         session_secret: [1; 32],
+        salt: Salt([1; 16]),
+        stays_alone: false,
         founders: Vec::new(),
         removes_durable: false,
         greeting: Duration::ZERO,

@@ -57,6 +57,7 @@ python_class! {
         fn classes() -> Vec<Any<'py>>;
 
         fn follow_rules(secret: &[u8]);
+        fn set_secret(secret: &[u8]);
         fn set_rewound(rewound_ms: u64);
         fn begin_entry(index: u64, time_ms: u64);
         fn begin_reads(time_ms: u64);

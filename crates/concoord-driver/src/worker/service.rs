@@ -11,7 +11,7 @@ use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::message::{FromWorker, HostedCall, StepProgress, ToWorker};
 use concoord_protocol::platform::Platform;
 use concoord_protocol::version::Version;
-use concoord_protocol::worker::{SECRET_KEY, SECRET_TABLE};
+use concoord_protocol::worker::{SECRET_KEY, SECRET_TABLE, Salt};
 use concoord_store::NamedChanges;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -65,6 +65,8 @@ pub(super) struct Service<'py> {
     /// By how many milliseconds operators have set the cluster's time back, as last passed to
     /// Python's `Host`.
     rewound_ms: u64,
+    /// The salt that was last passed to Python's `Host`, as a part of the secret.
+    salt: Option<Salt>,
     violations: Violations,
     /// The bytes that have arrived so far of a *patch*: changes that replace records of this
     /// worker.
@@ -89,6 +91,7 @@ impl<'py> Service<'py> {
             version: Version::V1,
             rules: Rules::default(),
             rewound_ms: 0,
+            salt: None,
             violations: Violations::default(),
             patch: Vec::new(),
             reverts: false,
@@ -123,8 +126,9 @@ impl<'py> Service<'py> {
     fn serve(&mut self, request: ToWorker) -> PyResult<()> {
         let py = self.py;
         match request {
-            ToWorker::Apply { index, time_ms, rewound_ms, clock_ms, version, calls } => {
+            ToWorker::Apply { index, time_ms, rewound_ms, salt, clock_ms, version, calls } => {
                 self.set_rewound(rewound_ms)?;
+                self.set_salt(salt)?;
                 self.apply(Entry { index, time_ms, clock_ms }, version, &calls)?;
             }
             ToWorker::Read { time_ms, rewound_ms, version, calls } => {
@@ -159,8 +163,9 @@ impl<'py> Service<'py> {
                 let export = migration::export(py, driver.objects(), page);
                 self.connection.fork(py, id, || export().map(Pickled::State))?;
             }
-            ToWorker::MigratePage { id, time_ms, rewound_ms, clock_ms, version } => {
+            ToWorker::MigratePage { id, time_ms, rewound_ms, salt, clock_ms, version } => {
                 self.set_rewound(rewound_ms)?;
+                self.set_salt(salt)?;
                 let driver = self.driver(version)?;
                 let upgrade = Upgrade { id: id.0, time_ms, clock_ms };
                 self.connection.restore(py, |pipe| {
@@ -187,6 +192,14 @@ impl<'py> Service<'py> {
         if self.rewound_ms != rewound_ms {
             self.rewound_ms = rewound_ms;
             self.host.set_rewound(self.py, rewound_ms)?;
+        }
+        Ok(())
+    }
+
+    fn set_salt(&mut self, salt: Option<Salt>) -> PyResult<()> {
+        if self.salt != salt {
+            self.salt = salt;
+            self.host.set_secret(self.py, &self.secret())?;
         }
         Ok(())
     }
@@ -291,14 +304,17 @@ impl<'py> Service<'py> {
         Ok(())
     }
 
-    /// Returns the cluster's secret, from which the random numbers of methods are derived. It is
-    /// empty in cluster versions that have no secret.
+    /// Returns the key of the random numbers of methods: the cluster's secret, followed by the salt if
+    /// there is one. The key is empty in cluster versions that have no secret.
     fn secret(&self) -> Vec<u8> {
         if !self.rules.has_secret {
             return Vec::new();
         }
         let mut found = self.records.get_stored(SECRET_TABLE, &[SECRET_KEY.into()]);
-        found.pop().flatten().map(|record| record.value.into()).unwrap_or_default()
+        let mut secret: Vec<u8> =
+            found.pop().flatten().map(|record| record.value.into()).unwrap_or_default();
+        secret.extend(self.salt.iter().flat_map(|salt| salt.0));
+        secret
     }
 
     fn is_version_1(&self, version: Version) -> bool {

@@ -16,6 +16,7 @@ use crate::platform::Platform;
 use crate::state_part::StatePart;
 use crate::unit::{Block, SkippedUnit};
 use crate::version::Version;
+use crate::worker::Salt;
 
 /// Names a snapshot that a worker writes: who needs it, and the number that this one gave it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -84,6 +85,8 @@ pub enum ToWorker {
         calls: Vec<HostedCall>,
         /// By how much operators have set the time back so far.
         rewound_ms: u64,
+        /// The last salt in the log, up to this entry.
+        salt: Option<Salt>,
     },
     /// Run these calls, which only read. [`FromWorker::Done`] follows.
     Read {
@@ -146,6 +149,8 @@ pub enum ToWorker {
         version: Version,
         /// By how much operators have set the time back so far.
         rewound_ms: u64,
+        /// The salt when the upgrade began.
+        salt: Option<Salt>,
     },
     /// From now on, write each [mark](crate::unit::Mark) to the end of the file whose descriptor comes
     /// with this, and send [`FromWorker::Slow`] and [`FromWorker::Report`].

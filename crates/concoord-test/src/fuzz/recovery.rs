@@ -12,6 +12,7 @@ use concoord_core::replica::{Action, Config, Event, Hosting, QuotaConfig, Replic
 use concoord_protocol::call::{Call, ConnectionId, SessionId};
 use concoord_protocol::message::{Request, Welcome};
 use concoord_protocol::view::{Member, ReplicaId};
+use concoord_protocol::worker::Salt;
 
 use super::input::Input;
 
@@ -75,6 +76,8 @@ pub(crate) fn config(id: u64, durable: bool) -> Config {
         restore: None,
         refused_is_dead: false,
         session_secret: [1; 32],
+        salt: Salt([1; 16]),
+        stays_alone: false,
         founders: Vec::new(),
         removes_durable: false,
         greeting: Duration::from_millis(300),

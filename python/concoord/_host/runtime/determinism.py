@@ -1,7 +1,8 @@
 """Makes Python deterministic for replicated objects.
 
 - All clocks show the time of the current log entry, and do not advance during a call.
-- Random numbers and UUIDs are derived from the entry, the step, and a secret of the cluster.
+- Random numbers and UUIDs are derived from the entry, the step, and a secret of the cluster. From
+  cluster version 5 on, the secret includes a salt, which each new leader replaces.
 - Files to write, sockets, processes, threads and proxies raise `NonDeterministicError`.
 - A module that a step imports has random numbers of its own, and sees the time 0: after a restart,
   another step is the first to import it.
@@ -189,10 +190,15 @@ def is_version_1() -> bool:
 
 def follow_rules(secret: bytes) -> None:
     """Adapt to the rules of another cluster version."""
+    set_secret(secret)
+    _name_today()
+
+
+def set_secret(secret: bytes) -> None:
+    """Use another key for the random numbers of later steps."""
     if secret != draws.secret:
         draws.secret = secret
         draws.reset(b"")
-    _name_today()
 
 
 def stores_functions() -> bool:

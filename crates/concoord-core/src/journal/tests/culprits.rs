@@ -64,6 +64,7 @@ impl Replica {
                 |step| HostedCall { number: self.offset + step, ..fake_worker::call(step, "add") };
             let calls = (1..=3).map(|at| call(3 * index + at)).collect();
             self.journal.add(WorkerAction::Apply {
+                salt: None,
                 rewound_ms: 0,
                 index,
                 time_ms: 0,

@@ -5,7 +5,15 @@ use super::*;
 fn apply(number: u64) -> WorkerAction {
     let calls = vec![fake_worker::call(number, "add")];
     let version = Version::V1;
-    WorkerAction::Apply { rewound_ms: 0, index: number, time_ms: 0, clock_ms: 0, version, calls }
+    WorkerAction::Apply {
+        rewound_ms: 0,
+        salt: None,
+        index: number,
+        time_ms: 0,
+        clock_ms: 0,
+        version,
+        calls,
+    }
 }
 
 #[test]

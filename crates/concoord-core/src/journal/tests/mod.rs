@@ -18,6 +18,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 fn apply(number: u64) -> WorkerAction {
     let call = fake_worker::call(number, "add");
     WorkerAction::Apply {
+        salt: None,
         rewound_ms: 0,
         index: number,
         time_ms: 0,

@@ -165,6 +165,7 @@ impl OldState {
                 let changes = ClassChanges::default();
                 let migration = Migration {
                     rewound_ms: 0,
+                    salt: None,
                     id,
                     time_ms,
                     clock_ms,
@@ -183,6 +184,7 @@ impl OldState {
             Catalog { default_class: default_class.into(), code: self.code, ..Catalog::default() };
         State {
             rewound_ms: 0,
+            salt: None,
             containment: Default::default(),
             previous_code: None,
             erasures: 0,

@@ -61,8 +61,18 @@ impl<'a> Facts<'a> {
 
     /// Whether the cluster version is too old for calls: see `docs/decisions/0061-versions.md`. A replica that
     /// supports no newer version has nothing to wait for. Only the simulation has those, to write old logs.
+    ///
+    /// A folder takes calls only at the latest version. Below version 5, its copies would draw the same
+    /// random numbers.
     pub(crate) fn awaits_version_raise(&self) -> bool {
-        self.view().version < OLDEST_LIVE_VERSION.min(self.config.member.versions.max)
+        let version = self.view().version;
+        version < self.config.member.versions.max
+            && (version < OLDEST_LIVE_VERSION || self.serves_folder())
+    }
+
+    /// Whether this replica serves a folder of `concoord.open`, and is its only member.
+    pub(crate) const fn serves_folder(&self) -> bool {
+        self.config.stays_alone && self.config.member.durable && self.view().members.len() == 1
     }
 
     /// Returns the view if this replica has joined. It may have been removed since.

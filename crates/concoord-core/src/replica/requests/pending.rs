@@ -56,6 +56,7 @@ impl RequestKey {
             | Command::Wake
             | Command::Compare
             | Command::Retry(_)
+            | Command::Salt(_)
             | Command::DropOldEvents => None,
         }
     }

@@ -26,7 +26,7 @@ pub(crate) enum Capacity {
     /// Only verdicts and comparisons: workers wait for them. Calls stay in the queue. There they
     /// count towards the limits of their clients; in a worker that lags they would fill the memory.
     Verdicts,
-    /// No command, because the cluster version is below 4.
+    /// No command, because the cluster version must be raised first.
     AwaitsVersionRaise,
 }
 
@@ -141,8 +141,12 @@ impl Requests {
         } else {
             self.queue.len()
         };
+        // The salt shares an entry with the first other commands, so nothing runs in this term without it.
+        let term = parts.consensus.term();
+        let needs_salt = self.salted_term != Some(term) && state.has_salts() && most > 0;
+        let salt = if needs_salt { Some(Command::Salt(parts.config.salt)) } else { None };
         let mut proposed = 0;
-        for (entry, commands) in pack(times, self.queue.iter().take(most)) {
+        for (entry, commands) in pack(times, salt.iter().chain(self.queue.iter().take(most))) {
             // The consensus refuses entries while too many are uncommitted. The rest stays in the
             // queue.
             if parts.consensus.uncommitted_bytes() > bytes_max {
@@ -153,6 +157,11 @@ impl Requests {
                 break;
             }
             proposed += commands;
+        }
+        if needs_salt && proposed > 0 {
+            self.salted_term = Some(term);
+            // The salt was not in the queue.
+            proposed -= 1;
         }
         if proposed > 0 {
             self.proposed_at = parts.clock.now();

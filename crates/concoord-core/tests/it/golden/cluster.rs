@@ -12,6 +12,7 @@ use concoord_core::replica::{Action, Config, Event, Hosting, QuotaConfig, Replic
 use concoord_protocol::address::Address;
 use concoord_protocol::message::Purpose;
 use concoord_protocol::view::{Member, Process, ReplicaId, Role, View};
+use concoord_protocol::worker::Salt;
 
 use super::describe::Printed;
 use super::golden_counter::{COUNTER, Counter};
@@ -231,6 +232,8 @@ impl Cluster {
             compare_interval: Duration::from_secs(50),
             refused_is_dead: false,
             session_secret: [1; 32],
+            salt: Salt([1; 16]),
+            stays_alone: false,
             founders: Vec::new(),
             removes_durable: false,
             greeting: Duration::from_millis(300),

@@ -73,22 +73,14 @@ impl Cluster {
         {
             return;
         }
-        let Some(request) = worker.queue.pop_front() else { return };
+        let Some(mut request) = worker.queue.pop_front() else { return };
         let event = match request {
-            WorkerAction::Apply { index, time_ms, rewound_ms, clock_ms, version, mut calls } => {
+            WorkerAction::Apply { index, ref mut calls, .. } => {
                 let mut done = Vec::new();
                 while !calls.is_empty() {
                     let call = calls.remove(0);
                     if crashes(&call, node) {
-                        let rest = WorkerAction::Apply {
-                            index,
-                            time_ms,
-                            rewound_ms,
-                            clock_ms,
-                            version,
-                            calls,
-                        };
-                        worker.queue.push_front(rest);
+                        worker.queue.push_front(request);
                         return self.crash_in(node, &call, done);
                     }
                     if call.step.call().is_some() {

@@ -10,6 +10,7 @@ use concoord_protocol::limits::{COMPARE_INTERVAL, DEAD_TIMEOUT};
 use concoord_protocol::message::{AdminRequest, MemberSelector, Request};
 use concoord_protocol::version::Versions;
 use concoord_protocol::view::{Member, Process, ReplicaId};
+use concoord_protocol::worker::Salt;
 
 use super::disk::{Disk, End};
 use super::lock_clients::SESSION_TIMEOUT;
@@ -161,6 +162,8 @@ impl World {
             compare_interval: Duration::from_secs(2),
             refused_is_dead: self.refused_is_dead,
             session_secret: [1; 32],
+            salt: Salt(u128::from(seed).to_le_bytes()),
+            stays_alone: false,
             founders: if is_founder { self.founders.clone() } else { Vec::new() },
             removes_durable: self.removes_durable,
             greeting: Duration::from_millis(300),

@@ -111,16 +111,14 @@ impl World {
         ControlFlow::Continue(())
     }
 
-    fn serve(&mut self, node: usize, request: ToWorker) -> ControlFlow<(), Option<FromWorker>> {
+    fn serve(&mut self, node: usize, mut request: ToWorker) -> ControlFlow<(), Option<FromWorker>> {
         let list = List(Arc::clone(&self.nodes[node].list));
         let process = &mut self.nodes[node].worker.process;
         ControlFlow::Continue(match request {
-            ToWorker::Apply { index, time_ms, rewound_ms, clock_ms, version, mut calls } => {
+            ToWorker::Apply { index, time_ms, version, ref mut calls, .. } => {
                 let call = calls.remove(0);
                 if !calls.is_empty() {
-                    let rest =
-                        ToWorker::Apply { index, time_ms, rewound_ms, clock_ms, version, calls };
-                    process.requests.push_front(rest);
+                    process.requests.push_front(request);
                 }
                 // The event may arrive although its step then crashes the worker.
                 if let Some(emitted) = emitted(&call.step, &self.events) {

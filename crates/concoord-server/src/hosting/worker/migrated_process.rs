@@ -81,11 +81,11 @@ impl MigratedProcess {
     /// Migrates an exported page. Returns the changes of the tables.
     pub(crate) async fn migrate_page(
         &mut self,
-        &Migration { id, time_ms, rewound_ms, clock_ms, .. }: &Migration,
+        &Migration { id, time_ms, rewound_ms, salt, clock_ms, .. }: &Migration,
         version: Version,
         page: Bytes,
     ) -> Result<NamedChanges, LoadError> {
-        let migrate = ToWorker::MigratePage { id, time_ms, rewound_ms, clock_ms, version };
+        let migrate = ToWorker::MigratePage { id, time_ms, rewound_ms, salt, clock_ms, version };
         let changes =
             self.process.convert(page, migrate, ToWorker::SaveChanges(0, version)).await?;
         decode_changes(changes).await.map_err(LoadError)

@@ -12,6 +12,7 @@ use concoord_protocol::address::Address;
 use concoord_protocol::code::Code;
 use concoord_protocol::quota::PerQuota;
 use concoord_protocol::view::Member;
+use concoord_protocol::worker::Salt;
 
 use super::Driver;
 use super::durability::{Disk, random};
@@ -261,8 +262,12 @@ fn restored_replica(mut config: Config, hosting: Hosting, restored: Restored) ->
 fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
     let mut session_secret = [0; 32];
     getrandom::fill(&mut session_secret).map_err(io::Error::other)?;
+    let mut salt = Salt([0; 16]);
+    getrandom::fill(&mut salt.0).map_err(io::Error::other)?;
     Ok(Config {
         session_secret,
+        salt,
+        stays_alone: config.stays_alone,
         member,
         bootstrap: Vec::new(),
         founders: config.founders.clone(),

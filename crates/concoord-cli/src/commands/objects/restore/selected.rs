@@ -66,6 +66,7 @@ impl Selected {
                 id: UpgradeId(backup.snapshot.index),
                 time_ms: old.time_ms,
                 rewound_ms: old.rewound_ms,
+                salt: None,
                 clock_ms: old.clock_ms,
                 code: code.into(),
                 timeout: Duration::MAX,

@@ -83,6 +83,7 @@ impl Hosted {
         let calls = self.calls(methods);
         let index = self.number;
         self.worker.request(WorkerAction::Apply {
+            salt: None,
             rewound_ms: 0,
             index,
             time_ms: 0,
@@ -401,6 +402,7 @@ fn upgrade_that_replaces_a_starting_worker_ends_its_restore() {
         let mut switch = WorkerSwitch::new(never_loads, store, inbox, None, monitor());
         let (code, changes, options) = Default::default();
         let removal = Migration {
+            salt: None,
             rewound_ms: 0,
             id: UpgradeId(1),
             time_ms: 0,
