@@ -80,7 +80,7 @@ pub use self::log_tail::LogTail;
 use self::membership::{Membership, SilentMembers};
 use self::peers::Peers;
 use self::requests::{Capacity, QueueProgress, Requests};
-use self::snapshots::{Snapshots, StoreDigest};
+use self::snapshots::{ClosingStep, Snapshots, StoreDigest};
 use self::upgrades::{Stage, Upgrades};
 use crate::error::FatalError;
 use crate::format::durable::{Persist, Record};
@@ -231,7 +231,7 @@ impl Replica {
                 snapshots.handle_saved(index, result, &mut base.capturing(actions));
             }
             Event::LogRead(records) => self.handle_log_read(records),
-            Event::Leave => self.plan(PlannedChange::Stop),
+            Event::Leave => self.begin_stop(),
         }
     }
 
@@ -576,6 +576,9 @@ impl Replica {
             let recovery = verdicts.report(base.facts(), actions);
             self.perform(recovery);
         }
+        if self.base.facts().serves_folder() {
+            self.snapshots.tick_folder(self.base.facts());
+        }
         for command in self.snapshots.measure_usage(self.base.facts(), &mut self.actions) {
             self.requests.enqueue_before_calls(command);
         }
@@ -699,7 +702,7 @@ impl Replica {
             || self.snapshots.is_full()
             || self.snapshots.disks().is_log_too_long()
             || self.membership.is_leaving_voter_needed(self.base.facts());
-        if is_full { Capacity::Verdicts } else { Capacity::Any }
+        if is_full || self.snapshots.is_closing() { Capacity::Verdicts } else { Capacity::Any }
     }
 
     /// Passes the queued commands and reads to the consensus, or to the leader.
@@ -797,6 +800,9 @@ impl Replica {
         }
         self.verdicts.update_limits(self.base.facts(), &mut self.actions);
         self.health.report_serving(&self.copies, self.base.facts(), &mut self.actions);
+        if self.snapshots.is_closing() {
+            self.advance_closing();
+        }
     }
 
     /// Starts to count the silence of all members and clients now.
@@ -836,6 +842,33 @@ impl Replica {
             | Phase::Joined
             | Phase::Leaving { .. }
             | Phase::Stopped => {}
+        }
+    }
+
+    /// Begins to stop this replica, as its operator or the last program of its folder has requested.
+    fn begin_stop(&mut self) {
+        if self.base.facts().serves_folder() && self.base.phase() == Phase::Joined {
+            self.snapshots.begin_closing(self.base.facts());
+        } else {
+            self.plan(PlannedChange::Stop);
+        }
+    }
+
+    /// Proposes the last checkpoint of a folder, and stops when that has ended.
+    fn advance_closing(&mut self) {
+        match self.snapshots.next_closing_step(self.health.lacks_worker(), self.base.facts()) {
+            ClosingStep::Wait => {}
+            ClosingStep::ProposeCheckpoint => {
+                // Unlike an ordinary checkpoint, a comparison keeps the other objects if one can't be saved.
+                self.requests.enqueue_first(Command::Compare);
+                self.advance();
+            }
+            ClosingStep::Stop => self.stop(Ok(StopReason::Stopped)),
+            ClosingStep::GiveUp => {
+                let text = "no last checkpoint was made, so the next start repeats the last calls";
+                self.actions.note(Level::INFO, text);
+                self.stop(Ok(StopReason::Stopped));
+            }
         }
     }
 

@@ -128,6 +128,11 @@ impl Command {
         if let Self::Call(call) | Self::LimitedCall(call, _) = self { Some(call) } else { None }
     }
 
+    /// Whether this command changes neither an object nor a session. Its entry still advances the time.
+    pub(crate) const fn only_advances_time(&self) -> bool {
+        matches!(self, Self::Fire(0) | Self::Salt(_) | Self::Checkpoint(_))
+    }
+
     /// Whether a worker may wait for this command: for a verdict on its step, or for its repair.
     pub(crate) const fn may_free_a_worker(&self) -> bool {
         matches!(

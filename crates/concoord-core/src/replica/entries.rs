@@ -21,7 +21,7 @@ use crate::replica::base::{Actions, Base};
 use crate::replica::events::{Action, CodeAction, WorkerAction};
 use crate::replica::membership::Membership;
 use crate::replica::requests::Requests;
-use crate::replica::snapshots::CheckpointKind;
+use crate::replica::snapshots::{CheckpointKind, EntryKind};
 
 impl Replica {
     /// Applies a committed part of the log.
@@ -68,13 +68,15 @@ impl Replica {
         let (times, commands) =
             unpack(data).map_err(|error| FatalError::InvalidEntry(index, error))?;
         let old = Arc::clone(self.base.machine.catalog());
-        self.snapshots.applied(commands.len(), data.len());
+        let command_count = commands.len();
+        let has_changes = !commands.iter().all(Command::only_advances_time);
+        let step_before = self.base.machine.steps().last_step();
         self.base.machine.set_times(times);
         if let Some(Command::Salt(salt)) = commands.first() {
             self.base.machine.set_salt(*salt);
         }
         let (machine, mut effects) = self.machine_at(index);
-        effects.expected_calls = commands.len();
+        effects.expected_calls = command_count;
         // Timers that are due fire before the commands.
         machine.begin((index, term), &mut |effect| effects.handle(effect));
         // Apply the commands in order. `Machine` detects calls that have run before.
@@ -86,6 +88,9 @@ impl Replica {
         }
         effects.pass_calls();
         let checkpoint = effects.checkpoint;
+        let has_steps = self.base.machine.steps().last_step() != step_before;
+        let kind = if has_changes || has_steps { EntryKind::Write } else { EntryKind::TimeOnly };
+        self.snapshots.applied(kind, command_count, data.len());
         if !Arc::ptr_eq(&old, self.base.machine.catalog()) {
             self.snapshots.code_changed(index);
             self.disconnect_if_requests_are_outdated(&old);

@@ -228,7 +228,7 @@ pub enum Event {
     /// The answer to [`Action::ReadLog`].
     LogRead(Result<Vec<Record>, ExternalError>),
     /// The replica must stop. It transfers leadership, leaves the cluster unless it is durable, and
-    /// then returns [`Action::Stop`].
+    /// then returns [`Action::Stop`]. The replica of a folder first makes a last checkpoint.
     Leave,
 }
 

@@ -29,8 +29,10 @@
 //! - `backup.txt`: a backup, and a cluster that starts from it
 
 mod checkpoints;
+mod closing;
 mod crashed_checkpoint;
 mod digests;
+mod folder_schedule;
 mod witness_log;
 
 use std::collections::BTreeSet;
@@ -44,11 +46,15 @@ use concoord_protocol::view::{Change, Member, ReplicaId, View};
 use concoord_store::{Checkpoint, Summaries};
 use tracing::Level;
 
-pub(crate) use self::checkpoints::CheckpointKind;
 use self::checkpoints::Checkpoints;
+pub(crate) use self::checkpoints::{CheckpointKind, CheckpointStage};
+use self::closing::Closing;
+pub(crate) use self::closing::ClosingStep;
 use self::crashed_checkpoint::CrashedCheckpoint;
 use self::digests::Digests;
 pub(crate) use self::digests::StoreDigest;
+pub(crate) use self::folder_schedule::EntryKind;
+use self::folder_schedule::FolderSchedule;
 use self::witness_log::WitnessLog;
 use crate::error::RestoreError;
 use crate::format::durable::{Content, Persist, Record, Snapshot};
@@ -82,6 +88,8 @@ const FALLBACK_AFTER: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Snapshots {
     checkpoints: Checkpoints,
+    folder_schedule: FolderSchedule,
+    closing: Option<Closing>,
     digests: Digests,
     /// The sizes and digests of the tables at the last stored checkpoint.
     summaries: Summaries,
@@ -235,8 +243,20 @@ impl Snapshots {
 /// Checkpoints.
 impl Snapshots {
     /// Counts an applied entry with the given numbers of commands and bytes.
-    pub(crate) const fn applied(&mut self, commands: usize, bytes: usize) {
+    pub(crate) const fn applied(&mut self, kind: EntryKind, commands: usize, bytes: usize) {
         self.checkpoints.count(commands, bytes);
+        self.folder_schedule.entry_applied(kind);
+    }
+
+    /// Requests a checkpoint if the schedule of a folder has one due. Call this at each tick of a folder.
+    pub(crate) fn tick_folder(&mut self, facts: Facts<'_>) {
+        if self.folder_schedule.tick(self.stage(facts), facts) {
+            self.want_checkpoint(facts.machine.state().last_checkpoint + 1, facts);
+        }
+    }
+
+    pub(crate) fn stage(&self, facts: Facts<'_>) -> CheckpointStage {
+        self.checkpoints.stage(facts.machine)
     }
 
     /// Returns a checkpoint to propose, if one is needed.
@@ -256,6 +276,7 @@ impl Snapshots {
         }
         self.meter.note_checkpoint(at.0, parts.machine);
         self.checkpoints.begin(at, kind, parts);
+        self.folder_schedule.checkpoint_began();
         self.keep_log(parts);
     }
 
@@ -397,7 +418,14 @@ impl Snapshots {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Vec<Command> {
-        let store = self.checkpoints.store_state(&self.summaries, self.failure.is_some());
+        let mut store = self.checkpoints.store_state(&self.summaries, self.failure.is_some());
+        // Entries that only advance the time add no data. An idle folder needs no new measurement.
+        if facts.serves_folder()
+            && !self.folder_schedule.has_unsaved_writes()
+            && let Some(bytes) = &mut store.bytes_since_stored
+        {
+            *bytes = 0;
+        }
         let mut commands = Vec::new();
         self.meter.note_changes(facts, actions);
         if !version1::has_dumps(facts.machine) {

@@ -28,6 +28,12 @@ impl Replica {
         self.base.facts().has_serving_leader()
     }
 
+    /// Whether this replica [stays alone](super::Config::stays_alone), and is the only member.
+    #[must_use]
+    pub const fn serves_folder(&self) -> bool {
+        self.base.facts().serves_folder()
+    }
+
     /// Returns the term, if this replica knows its leader.
     #[must_use]
     pub fn leader_term(&self) -> Option<u64> {

@@ -97,7 +97,8 @@ pub struct ReplicaConfig {
     pub backlog_limit: Option<u64>,
     /// The quotas for a cluster that has none. The others follow from this host.
     pub quotas: ChosenQuotas,
-    /// Whether it refuses a data folder whose cluster has other members.
+    /// Whether it serves a folder of `concoord.open`. It then refuses a data folder whose cluster has other
+    /// members, and makes a checkpoint soon after each write.
     pub stays_alone: bool,
     /// What a replica that stays alone may do if the stored code of its folder no longer runs.
     pub conversions: ConversionOptions,

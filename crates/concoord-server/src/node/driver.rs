@@ -60,6 +60,9 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same with hosted objects. Their last comparison comes first, and may take a second.
 const HOSTED_LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The same for a folder, whose last checkpoint may be large. The core gives up earlier if a call hangs.
+const FOLDER_LEAVE_TIMEOUT: Duration = Duration::from_mins(1);
+
 /// How long [`run`] waits for its files to close. Short, so that a hanging disk can't block the exit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -76,8 +79,10 @@ pub fn runtime() -> io::Result<LocalRuntime> {
 
 /// Runs a replica on `listener` until `shutdown` completes. With `None`, it serves only the Unix socket.
 ///
-/// After `shutdown` the replica has up to two seconds to leave the view. `serving` is called once, when
-/// the replica starts to serve calls. Returns the reason for the end as a sentence for operators.
+/// After `shutdown` the replica has up to two seconds to leave the view. A replica that
+/// [stays alone](ReplicaConfig::stays_alone) has up to a minute for its last checkpoint. `serving` is
+/// called once, when the replica starts to serve calls. Returns the reason for the end as a sentence for
+/// operators.
 ///
 /// At the end it waits up to one second for its files to close. Until they have, the data folder stays
 /// locked. To restart a replica within one process, prefer a [`Node`](crate::Node), which waits longer.
@@ -238,7 +243,11 @@ impl Driver {
                     self.inbox.post(Event::Leave);
                 }
                 () = &mut leave_timeout, if leaving => {
-                    let reason = "stopped; the other members have not answered in time";
+                    let reason = if self.replica.borrow().serves_folder() {
+                        "stopped; the last checkpoint has not ended in time"
+                    } else {
+                        "stopped; the other members have not answered in time"
+                    };
                     return End::Stop(Ok(reason.into()));
                 }
             }
@@ -274,7 +283,9 @@ impl Driver {
 
     fn leave_timeout(&self) -> Duration {
         let replica = self.replica.borrow();
-        if replica.has_leader() && !replica.code().is_empty() {
+        if replica.serves_folder() {
+            FOLDER_LEAVE_TIMEOUT
+        } else if replica.has_leader() && !replica.code().is_empty() {
             HOSTED_LEAVE_TIMEOUT
         } else {
             LEAVE_TIMEOUT

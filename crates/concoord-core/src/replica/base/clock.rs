@@ -149,7 +149,7 @@ impl Clock {
     }
 
     /// The time since the start, without pauses.
-    pub(super) const fn run_time(&self) -> Duration {
+    pub(crate) const fn run_time(&self) -> Duration {
         self.run_time
     }
 

@@ -11,7 +11,7 @@
 //!
 //! 1. The log names the entries. The leader proposes [`Command::Checkpoint`] when enough has
 //!    changed. An entry that adds a member, ends version 1 or advances an upgrade is a
-//!    checkpoint as well.
+//!    checkpoint as well. A folder has more checkpoints: see `folder_schedule`.
 //! 2. After such an entry, the state machine hands over its changed records. The worker is asked for
 //!    its own, behind the steps that it has yet to run.
 //! 3. Results of those steps arrive later. The checkpoint lists them beside the state, and a replica
@@ -146,6 +146,17 @@ pub(crate) enum CheckpointKind {
     Ordinary,
     /// The replicas compare their stores there.
     Compared,
+}
+
+/// How far the checkpoints are that have begun.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CheckpointStage {
+    /// The worker has yet to run steps that come before the next checkpoint.
+    WaitsForSteps,
+    /// The worker or the store is writing a checkpoint.
+    Saving,
+    /// All are stored, or have failed.
+    Ended,
 }
 
 /// When to propose the next one.
@@ -360,6 +371,19 @@ impl Checkpoints {
         }
         for (table, changes) in checkpoint.changes.0.iter().filter(|(table, _)| *table != TABLE) {
             self.written.add(table, changes);
+        }
+    }
+
+    pub(super) fn stage(&self, machine: &Machine) -> CheckpointStage {
+        if self.is_writing() || !self.ready.is_empty() {
+            return CheckpointStage::Saving;
+        }
+        let Some(open) = self.open.front() else { return CheckpointStage::Ended };
+        let (first_unfinished, _) = machine.steps().numbers();
+        if first_unfinished.is_some_and(|first| first < open.number) {
+            CheckpointStage::WaitsForSteps
+        } else {
+            CheckpointStage::Saving
         }
     }
 

@@ -167,6 +167,11 @@ impl Disks {
         self.is_own_log_growing
     }
 
+    /// Whether the store has failed to write a checkpoint for lack of space, and keeps trying.
+    pub(crate) fn is_store_waiting(&self) -> bool {
+        self.own.is_some_and(|space| space.is_store_waiting)
+    }
+
     pub(crate) const fn own_needs(&self) -> OwnNeeds {
         self.own_needs
     }
@@ -189,7 +194,7 @@ impl Disks {
     fn measured_needs(&self, store: StoreState<'_>) -> Refusing {
         // A store that waits for space means a full disk, whatever the figures say. They count the
         // log's space as available, but the log shrinks only when the store can be written.
-        if self.own.is_some_and(|space| space.is_store_waiting) {
+        if self.is_store_waiting() {
             return Refusing::Writes;
         }
         self.needs(StoreState { unstored_bytes: 0, ..store })
