@@ -301,6 +301,10 @@ pub const CHUNK_BYTES: usize = 256 << 10;
 /// segments are quickly filled with zeros and deleted early; large ones are needed less often.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
 
+/// The least size of a segment in a folder of `concoord.open`. Under load, its segments grow to
+/// [`SEGMENT_BYTES`].
+pub const SMALL_SEGMENT_BYTES: u64 = 256 << 10;
+
 /// Maximum bytes of a segment that is read into memory. No batch makes a segment larger.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 

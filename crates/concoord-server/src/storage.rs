@@ -26,6 +26,7 @@ mod file_io;
 pub mod folder_watch;
 mod identity_file;
 mod kept_copies;
+mod log_size;
 mod log_writer;
 mod messages;
 mod partial_file;
@@ -63,6 +64,7 @@ pub(crate) use self::file_io::free_bytes;
 pub use self::identity_file::FolderOwner;
 use self::identity_file::Identity;
 pub use self::kept_copies::{KeptCopies, WrittenBackup, write_backup};
+pub(crate) use self::log_size::LogSize;
 use self::log_writer::LogWriter;
 pub use self::messages::StorageEvent;
 use self::messages::ToLogWriter;
@@ -75,6 +77,9 @@ pub(crate) use self::store_thread::{SharedStore, StoreThread};
 
 /// How long a stopping replica waits for pending disk operations.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The same for a growing log, which must also shrink.
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a discarded replica may take to finish its pending disk operations.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -90,6 +95,7 @@ pub fn stored_class(folder: &Path) -> Option<String> {
 pub struct Storage {
     identity: Identity,
     store: Store,
+    log_size: LogSize,
     threads: Option<Threads>,
     events: UnboundedReceiver<StorageEvent>,
     /// Shared with the threads, the history and the store. Dropping the last reference unlocks it.
@@ -102,6 +108,7 @@ struct Threads {
     stopping: Arc<AtomicBool>,
     /// Disconnected when all threads have ended.
     ended: Receiver<()>,
+    end_timeout: Duration,
 }
 
 impl Storage {
@@ -113,6 +120,15 @@ impl Storage {
     pub fn open(
         folder: &Path,
         owner: FolderOwner,
+    ) -> Result<(Self, Option<Recovered>), StorageError> {
+        Self::open_sized(folder, owner, LogSize::Fixed)
+    }
+
+    /// As [`Storage::open`], with a choice of the log's size.
+    pub(crate) fn open_sized(
+        folder: &Path,
+        owner: FolderOwner,
+        log_size: LogSize,
     ) -> Result<(Self, Option<Recovered>), StorageError> {
         #[cfg(feature = "failpoints")]
         set_up_fail_points();
@@ -140,8 +156,8 @@ impl Storage {
             (recovery::open_store(&folder, &identity)?, FolderState::new(&identity))
         };
         let recovered = state.recovered.take();
-        let (threads, events) = Threads::start(&folder, &identity, &store, state)?;
-        Ok((Self { identity, store, threads: Some(threads), events, folder }, recovered))
+        let (threads, events) = Threads::start(&folder, &identity, &store, state, log_size)?;
+        Ok((Self { identity, store, log_size, threads: Some(threads), events, folder }, recovered))
     }
 
     /// Returns the id of the replica. It stays the same after a restart.
@@ -262,7 +278,8 @@ impl Storage {
         recovery::clear(&self.folder)?;
         let state = FolderState::new(&self.identity);
         self.store = recovery::open_store(&self.folder, &self.identity)?;
-        let (threads, events) = Threads::start(&self.folder, &self.identity, &self.store, state)?;
+        let (threads, events) =
+            Threads::start(&self.folder, &self.identity, &self.store, state, self.log_size)?;
         self.threads = Some(threads);
         self.events = events;
         Ok(())
@@ -298,6 +315,7 @@ impl Threads {
         identity: &Identity,
         store: &Store,
         state: FolderState,
+        log_size: LogSize,
     ) -> Result<(Self, UnboundedReceiver<StorageEvent>), StorageError> {
         let stopping = Arc::new(AtomicBool::new(false));
         let (events_tx, events_rx) = unbounded_channel();
@@ -319,23 +337,32 @@ impl Threads {
         let log_writer = LogWriter::new(
             Arc::clone(folder),
             identity.clone(),
-            state,
+            (state, log_size),
             events_tx.clone(),
             others,
             Arc::clone(&stopping),
         )
         .map_err(|error| folder.failed(error))?;
 
-        // Nothing is sent over this channel. It disconnects when the last thread drops its end.
+        // Nothing is sent over these channels. Each disconnects when its last thread drops its end.
         let (running, ended) = channel();
+        let (writer_running, others_ended) = channel();
+        let allocator_running = writer_running.clone();
+        let write_snapshots = move || {
+            snapshot_writer.run(&snapshots_rx);
+            drop(writer_running);
+        };
+        let allocate = move || {
+            allocator.run(&segments_rx);
+            drop(allocator_running);
+        };
         let shared = (&events_tx, &running);
-        spawn("log-writer", shared, move || log_writer.run(&log_rx))
-            .and_then(|()| {
-                spawn("snapshot-writer", shared, move || snapshot_writer.run(&snapshots_rx))
-            })
-            .and_then(|()| spawn("segment-alloc", shared, move || allocator.run(&segments_rx)))
+        spawn("log-writer", shared, move || log_writer.run(&log_rx, &others_ended))
+            .and_then(|()| spawn("snapshot-writer", shared, write_snapshots))
+            .and_then(|()| spawn("segment-alloc", shared, allocate))
             .map_err(|error| folder.failed(error))?;
-        Ok((Self { log_writer: log_tx, stopping, ended }, events_rx))
+        let end_timeout = if log_size == LogSize::Growing { SHRINK_TIMEOUT } else { END_TIMEOUT };
+        Ok((Self { log_writer: log_tx, stopping, ended, end_timeout }, events_rx))
     }
 
     /// Stops the threads. Returns whether they have ended in time. If not, the disk hangs.
@@ -368,7 +395,7 @@ fn spawn(
 impl Drop for Threads {
     fn drop(&mut self) {
         // The end of the process must not wait for a disk that hangs.
-        if !self.end(END_TIMEOUT) {
+        if !self.end(self.end_timeout) {
             tracing::warn!(
                 "stopping before the disk has finished its writes; no answered call depends on them"
             );

@@ -98,7 +98,7 @@ pub struct ReplicaConfig {
     /// The quotas for a cluster that has none. The others follow from this host.
     pub quotas: ChosenQuotas,
     /// Whether it serves a folder of `concoord.open`. It then refuses a data folder whose cluster has other
-    /// members, and makes a checkpoint soon after each write.
+    /// members, makes a checkpoint soon after each write, keeps its log small, and sleeps while it is idle.
     pub stays_alone: bool,
     /// What a replica that stays alone may do if the stored code of its folder no longer runs.
     pub conversions: ConversionOptions,

@@ -66,6 +66,9 @@ const FOLDER_LEAVE_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long [`run`] waits for its files to close. Short, so that a hanging disk can't block the exit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The same for a folder. Its user may copy it next, and closing the store also removes SQLite's WAL.
+const FOLDER_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
 pub(super) const STILL_LOCKED: &str =
     "the data folder stays locked until its files are closed: check the disk";
 
@@ -84,8 +87,9 @@ pub fn runtime() -> io::Result<LocalRuntime> {
 /// called once, when the replica starts to serve calls. Returns the reason for the end as a sentence for
 /// operators.
 ///
-/// At the end it waits up to one second for its files to close. Until they have, the data folder stays
-/// locked. To restart a replica within one process, prefer a [`Node`](crate::Node), which waits longer.
+/// At the end it waits up to one second for its files to close, or ten if it stays alone. Until they
+/// have, the data folder stays locked. To restart a replica within one process, prefer a
+/// [`Node`](crate::Node), which waits longer.
 ///
 /// # Errors
 /// If the replica can't start or can't continue.
@@ -99,10 +103,11 @@ pub async fn run(
     shutdown: impl Future<Output = ()>,
 ) -> Result<String, RunError> {
     let (disk, unlocked) = Disk::new();
-    let running =
-        run_boxed(listener.into(), config.into(), Box::new(serving), Box::pin(shutdown), disk);
+    let config = config.into();
+    let close_timeout = if config.stays_alone { FOLDER_CLOSE_TIMEOUT } else { CLOSE_TIMEOUT };
+    let running = run_boxed(listener.into(), config, Box::new(serving), Box::pin(shutdown), disk);
     let reason = running.await;
-    if tokio::time::timeout(CLOSE_TIMEOUT, unlocked).await.is_err() {
+    if tokio::time::timeout(close_timeout, unlocked).await.is_err() {
         tracing::warn!("{STILL_LOCKED}");
     }
     reason

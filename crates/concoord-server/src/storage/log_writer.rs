@@ -1,5 +1,7 @@
 //! The thread that writes the log.
 
+mod shrinking;
+
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::io;
@@ -10,13 +12,14 @@ use std::time::{Duration, Instant};
 
 use concoord_core::format::durable::{Persist, Record, Snapshot};
 use concoord_core::format::wal::{Next, Scan, WalWriter};
-use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
+use concoord_protocol::limits::SEGMENT_BYTES_MAX;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::data_folder::DataFolder;
 use super::discard::delete_discarded_for;
 use super::file_io::{Buffer, Segment, is_full, lacks_space, read_segment};
 use super::identity_file::Identity;
+use super::log_size::LogSize;
 use super::messages::{
     ReadySegment, StorageEvent, ToLogWriter, ToSegmentAllocator, ToSnapshotWriter,
 };
@@ -47,6 +50,10 @@ pub(super) struct LogWriter {
     folder: Arc<DataFolder>,
     identity: Identity,
     writer: WalWriter,
+    size: LogSize,
+    /// The bytes that this process has written to the current segment, and since when.
+    written_bytes: u64,
+    written_since: Instant,
     /// The segment that is being written.
     current: Option<Segment>,
     /// The next segment.
@@ -74,6 +81,8 @@ pub(super) struct LogWriter {
     ends_at: Option<Instant>,
     /// The index of the last persisted snapshot.
     covered: u64,
+    /// The index of the last checkpoint that this process has stored. `covered` follows it later.
+    checkpointed: u64,
     buffer: Buffer,
     events: UnboundedSender<StorageEvent>,
     snapshot_writer: Sender<ToSnapshotWriter>,
@@ -85,7 +94,7 @@ impl LogWriter {
     pub(super) fn new(
         folder: Arc<DataFolder>,
         identity: Identity,
-        state: FolderState,
+        (mut state, size): (FolderState, LogSize),
         events: UnboundedSender<StorageEvent>,
         (snapshot_writer, allocator): (Sender<ToSnapshotWriter>, Sender<ToSegmentAllocator>),
         stopping: Arc<AtomicBool>,
@@ -95,7 +104,9 @@ impl LogWriter {
             0 => None,
             number => Some(Segment::open(&folder.segment(number))?),
         };
-        let spare = match state.spare {
+        state.writer.set_segment_bytes_min(size.segment_bytes_min());
+        // A new segment replaces the file of one that is too small.
+        let spare = match state.spare.filter(|(_, bytes)| *bytes >= size.segment_bytes_min()) {
             Some((number, bytes)) => {
                 let file = Segment::open(&folder.segment(number))?;
                 Some(ReadySegment { number, bytes, file })
@@ -106,8 +117,12 @@ impl LogWriter {
             folder,
             identity,
             writer: state.writer,
+            size,
+            written_bytes: 0,
+            written_since: Instant::now(),
             ends_at: current.as_ref().map(|_| Instant::now() + SEGMENT_AGE_MAX),
             covered: 0,
+            checkpointed: 0,
             current,
             spare,
             is_creating: false,
@@ -130,16 +145,19 @@ impl LogWriter {
         Ok(this)
     }
 
-    /// Runs until it receives [`ToLogWriter::Stop`] or the disk fails.
-    pub(super) fn run(mut self, requests: &Receiver<ToLogWriter>) {
-        if let Err(reason) = self.serve(requests) {
-            self.report(StorageEvent::Failed(reason));
+    /// Runs until it receives [`ToLogWriter::Stop`] or the disk fails. `others_ended` disconnects when the
+    /// snapshot writer and the segment allocator have ended.
+    pub(super) fn run(mut self, requests: &Receiver<ToLogWriter>, others_ended: &Receiver<()>) {
+        match self.serve(requests) {
+            Err(reason) => self.report(StorageEvent::Failed(reason)),
+            Ok(()) if self.size == LogSize::Growing => self.shrink_after(others_ended),
+            Ok(()) => {}
         }
     }
 
     fn serve(&mut self, requests: &Receiver<ToLogWriter>) -> Result<(), String> {
         if self.spare.is_none() {
-            self.request_segment(self.writer.segment() + 1, SEGMENT_BYTES);
+            self.request_segment(self.writer.segment() + 1, self.size.segment_bytes_min());
         }
         let mut stop = false;
         while !stop {
@@ -187,6 +205,7 @@ impl LogWriter {
             }
             ToLogWriter::Truncate(index) => self.truncate(index),
             ToLogWriter::Checkpointed(index) => {
+                self.checkpointed = index;
                 self.send_to_snapshot_writer(ToSnapshotWriter::DeleteBefore(index));
             }
             ToLogWriter::Full(error) => {
@@ -301,7 +320,12 @@ impl LogWriter {
             Some(spare) if spare.number == segment && spare.bytes >= bytes => {
                 self.writer.begin(spare.bytes);
                 (self.current, self.ends_at) = (Some(spare.file), None);
-                self.request_segment(segment + 1, SEGMENT_BYTES);
+                let time = std::mem::replace(&mut self.written_since, Instant::now()).elapsed();
+                let written_bytes = std::mem::take(&mut self.written_bytes);
+                self.request_segment(
+                    segment + 1,
+                    self.size.next_segment_bytes(written_bytes, time),
+                );
                 Ok(true)
             }
             // There is no segment yet, or it is too small. The new one replaces its file.
@@ -315,6 +339,7 @@ impl LogWriter {
     fn write(&mut self, records: &[Record]) -> Result<(), String> {
         let to = self.buffer.clear(self.writer.size(records));
         let at = self.writer.write(records, to);
+        self.written_bytes += self.buffer.filled().len() as u64;
         // A file system that copies on write needs space even for this. The same bytes can be written again.
         self.write_or_wait(format_args!("the batch at {at},"), |this| {
             let segment = this.current.as_ref().expect("a segment has begun");
@@ -382,6 +407,9 @@ impl LogWriter {
     /// Deletes the segments that the snapshot at `index` covers.
     fn truncate(&mut self, index: u64) {
         self.covered = index;
+        if self.is_folder_replaced() {
+            return;
+        }
         let segments = self.writer.cut(index);
         if !segments.is_empty() {
             self.send_to_allocator(ToSegmentAllocator::Delete(segments));
@@ -391,9 +419,19 @@ impl LogWriter {
     /// Requests a segment, unless another one is being created. If that one does not fit when it is
     /// ready, [`Self::has_space`] requests the right one.
     fn request_segment(&mut self, number: u64, bytes: u64) {
-        if !std::mem::replace(&mut self.is_creating, true) {
+        if !self.is_creating && !self.is_folder_replaced() {
+            self.is_creating = true;
             self.send_to_allocator(ToSegmentAllocator::Create(number, bytes));
         }
+    }
+
+    /// Whether the path of a growing log now names another folder, such as a copy that a user has put
+    /// back. Segments are created and deleted by their paths, which would damage that folder.
+    fn is_folder_replaced(&self) -> bool {
+        let Some(current) = &self.current else { return false };
+        self.size == LogSize::Growing
+            && !current.is_at(&self.folder.segment(self.writer.segment()))
+            && self.folder.path().exists()
     }
 
     /// Reports a full disk as soon as a request has to wait for space, and the end of this state.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use concoord_core::format::durable::{Record, RecordKind, Recovered, Snapshot};
 use concoord_core::format::snapshot_file::{self, SnapshotError};
 use concoord_core::format::wal::{self, Log, Scan, ScanError, WalWriter};
-use concoord_protocol::limits::{SEGMENT_BYTES, SEGMENT_BYTES_MAX};
+use concoord_protocol::limits::{SEGMENT_BYTES_MAX, SMALL_SEGMENT_BYTES};
 use concoord_sqlite::Sqlite;
 use concoord_store::{Store, StoreError};
 
@@ -226,7 +226,7 @@ fn clean_up(folder: &DataFolder, log: &Log, snapshot: u64) -> io::Result<Option<
     let mut spare = None;
     // Start at the end, so that a crash leaves no gap.
     for void in log.void.iter().rev() {
-        if void.blank && void.segment == next && void.size >= SEGMENT_BYTES {
+        if void.blank && void.segment == next && void.size >= SMALL_SEGMENT_BYTES {
             spare = Some((void.segment, void.size));
         } else {
             delete(&folder.segment(void.segment), Kind::Segment)?;

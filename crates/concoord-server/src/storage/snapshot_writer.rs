@@ -169,7 +169,7 @@ pub(super) fn write_snapshot(
     })
 }
 
-fn delete_snapshots_before(folder: &DataFolder, index: u64) -> io::Result<()> {
+pub(super) fn delete_snapshots_before(folder: &DataFolder, index: u64) -> io::Result<()> {
     let mut old = folder.snapshots()?;
     old.retain(|of| *of < index);
     if old.is_empty() {

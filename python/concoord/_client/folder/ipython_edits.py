@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING
 
-from concoord._client.folder.upgrade_command import tell
+from concoord._client.folder.notices import say
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -34,7 +34,7 @@ def _warn_of_edits(*_: object) -> None:
     for folder, known in _texts_by_folder.items():
         present = {file: _text_of(file) for file in known}
         if edited := [file.name for file in known if present[file] != known[file]]:
-            tell(
+            say(
                 f"{folder} keeps its running code, without your edit of {', '.join(edited)}. To "
                 "install the edit, call `concoord.open` again"
             )

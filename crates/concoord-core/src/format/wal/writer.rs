@@ -17,6 +17,8 @@ pub struct WalWriter {
     at: Position,
     /// The size of the current segment in bytes.
     size: u64,
+    /// The least size of a new segment in bytes.
+    size_min: u64,
     /// Set until the first block of the current segment was written: the end of the previous
     /// segment, if there is one.
     start: Option<Option<Position>>,
@@ -51,7 +53,12 @@ impl WalWriter {
             Some(end) => (end.at, end.at.offset),
             None => (Position { segment: 0, offset: 0 }, 0),
         };
-        Self { folder, at, size, start: None, segments }
+        Self { folder, at, size, size_min: SEGMENT_BYTES, start: None, segments }
+    }
+
+    /// Sets the least size of new segments, in place of [`SEGMENT_BYTES`].
+    pub const fn set_segment_bytes_min(&mut self, bytes: u64) {
+        self.size_min = bytes;
     }
 
     /// Returns the number of the current segment; 0 if there is none yet.
@@ -72,7 +79,7 @@ impl WalWriter {
             return None;
         }
         let bytes = (self.start_size() + batch) as u64;
-        Some(Next { segment: self.at.segment + 1, bytes: bytes.max(SEGMENT_BYTES) })
+        Some(Next { segment: self.at.segment + 1, bytes: bytes.max(self.size_min) })
     }
 
     /// Returns the maximum number of bytes that [`WalWriter::write`] appends for these records.
@@ -81,8 +88,9 @@ impl WalWriter {
         self.start_size() + batch_size(records.iter().map(record_size).sum())
     }
 
-    #[cfg(test)]
-    pub(super) const fn start_is_due(&self) -> bool {
+    /// Whether the current segment has [begun](Self::begin), and has no first block yet.
+    #[must_use]
+    pub const fn start_is_due(&self) -> bool {
         self.start.is_some()
     }
 
@@ -106,6 +114,12 @@ impl WalWriter {
     #[must_use]
     pub fn has_older_segments(&self) -> bool {
         self.segments.list.len() > 1
+    }
+
+    /// Returns the number of the oldest segment that is still needed; 0 if there is none yet.
+    #[must_use]
+    pub fn first_segment(&self) -> u64 {
+        self.segments.list.front().map_or(0, |segment| segment.number)
     }
 
     /// Returns the number of the segment with the entry at that index. The entry must still be on disk.

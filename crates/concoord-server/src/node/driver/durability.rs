@@ -15,7 +15,9 @@ use crate::hosting::monitor::Monitor;
 use crate::node::config::ReplicaConfig;
 use crate::node::inbox::Inbox;
 use crate::node::run_error::RunError;
-use crate::storage::{FolderOwner, Storage, StorageError, StorageEvent, StoreThread, Unlocked};
+use crate::storage::{
+    FolderOwner, LogSize, Storage, StorageError, StorageEvent, StoreThread, Unlocked,
+};
 
 /// The data folder of a durable replica. It outlives the incarnations of the replica.
 pub(crate) struct Disk {
@@ -43,7 +45,8 @@ impl Disk {
         };
         let owner =
             FolderOwner { class: config.object.class.clone(), witness: config.object.witness };
-        let mut opened = Storage::open(folder, owner);
+        let log_size = if config.stays_alone { LogSize::Growing } else { LogSize::Fixed };
+        let mut opened = Storage::open_sized(folder, owner, log_size);
         if config.stays_alone {
             opened = opened.map_err(|error| error.for_folder(folder));
         }

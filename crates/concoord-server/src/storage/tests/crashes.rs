@@ -238,6 +238,35 @@ fn torn_write_was_never_acknowledged() {
 }
 
 #[test]
+#[ignore = "other tests run it as a process"]
+fn shrinking_process() {
+    let Some(folder) = std::env::var_os(FOLDER) else { return };
+    let (mut storage, _) = sizes::open_growing(Path::new(&folder));
+    save(&mut storage, snapshot(3));
+    storage.truncator()(3);
+}
+
+#[test]
+fn crash_while_large_segments_are_replaced_loses_nothing() {
+    for point in [
+        "rename-segment=return(abort)",
+        "open-segment=2*off->return(abort)",
+        "tear-segment=return",
+        "delete-segment=return(abort)",
+    ] {
+        let folder = used();
+        let output = run("shrinking_process", folder.path(), &format!("storage::{point}"));
+        assert!(output.status.signal().is_some(), "{point}: {output:?}");
+        let (storage, recovered) = sizes::open_growing(folder.path());
+        let recovered = recovered.unwrap();
+        assert_eq!(recovered.snapshot, snapshot(3), "{point}");
+        assert!(recovered.records.contains(&hard_state(1)), "{point}");
+        drop(storage);
+        assert!(sizes::is_small(folder.path()), "{point}");
+    }
+}
+
+#[test]
 fn error_of_an_unreadable_log_says_what_to_do() {
     let folder = tempfile::tempdir().unwrap();
     let failpoints = "storage::read-segment=return(EIO)";

@@ -1,4 +1,5 @@
 mod crashes;
+mod sizes;
 mod stores;
 
 use std::fs;
@@ -507,7 +508,7 @@ fn snapshot_replaces_the_log_only_after_the_records_that_follow_it_are_persisted
     let (events, mut reported) = unbounded_channel();
     let ((snapshots_tx, snapshots), (segments_tx, _segments)) = (channel(), channel());
     let (requests_tx, requests) = channel();
-    let state = FolderState::new(&identity);
+    let state = (FolderState::new(&identity), LogSize::Fixed);
     let others = (snapshots_tx, segments_tx);
     let log = LogWriter::new(Arc::clone(&folder), identity, state, events, others, Arc::default());
     let log = log.unwrap();
@@ -527,7 +528,7 @@ fn snapshot_replaces_the_log_only_after_the_records_that_follow_it_are_persisted
     {
         requests_tx.send(ToLogWriter::Persist(persist)).unwrap();
     }
-    let thread = std::thread::spawn(move || log.run(&requests));
+    let thread = std::thread::spawn(move || log.run(&requests, &channel().1));
     let mut next = || reported.blocking_recv().expect("it is running");
     assert_eq!(next(), StorageEvent::Persisted(1));
     assert!(matches!(snapshots.recv_timeout(TIMEOUT), Ok(ToSnapshotWriter::Store(_))));
