@@ -684,6 +684,12 @@ impl Journal {
         self.has_timed_out()
     }
 
+    /// Whether the worker has nothing to do, so that [`Journal::observe`] is needless until the journal
+    /// changes.
+    pub fn is_worker_idle(&self) -> bool {
+        self.progress.awaited.is_empty() && self.progress.mark.is_none()
+    }
+
     /// Returns the last mark, and for how long its unit has run.
     pub fn running(&self) -> Option<(&Mark, Duration)> {
         let Progress { mark, age, loading_time, .. } = &self.progress;

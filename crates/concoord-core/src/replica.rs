@@ -30,6 +30,7 @@
 //!
 //! - `start`: a replica recovers from its disk, or creates a cluster;
 //! - `solo`: it continues alone;
+//! - `idling`: it needs no ticks while its folder is idle;
 //! - `entries`: it applies the log;
 //! - `repairs`: it acts on what `Copies` decides;
 //! - `status`: what the server asks.
@@ -38,6 +39,7 @@ pub(crate) mod base;
 mod entries;
 pub(crate) mod events;
 mod health;
+mod idling;
 mod log_tail;
 mod membership;
 mod peer_problems;

@@ -134,7 +134,7 @@ impl QuotaConfig {
 /// Input of a replica.
 #[derive(Debug)]
 pub enum Event {
-    /// A tick has passed.
+    /// A tick has passed. The server may delay ticks while the replica is [idle](super::Replica::idle_until).
     Tick,
     /// A test has moved the clocks of all replicas forward by this time. Log time follows.
     ClockAdvanced(Duration),

@@ -553,6 +553,15 @@ impl Requests {
         self.pending.contains(RequestKey::Call(call)) || self.parked.contains_key(&call)
     }
 
+    /// Whether no request needs a tick to continue. Parked calls and waiting readers of events need none.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.queued_count() == 0
+            && self.waiting_count() == 0
+            && self.reads.is_empty()
+            && self.oldest_hosted_read().is_none()
+            && !self.connections.budget.has_queue()
+    }
+
     /// Returns the number of commands that wait to be proposed.
     pub(crate) fn queued_count(&self) -> usize {
         self.queue.len()

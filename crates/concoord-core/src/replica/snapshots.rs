@@ -255,6 +255,17 @@ impl Snapshots {
         }
     }
 
+    /// Returns the local time at which the schedule of a folder has its next checkpoint.
+    pub(crate) fn folder_due_at(&self) -> Option<Duration> {
+        // After a failure, checkpoints are repeated at their own pace.
+        if self.failure.is_none() { self.folder_schedule.due_at() } else { None }
+    }
+
+    /// Whether a folder has had a write after that local time, and no checkpoint since.
+    pub(crate) fn has_write_since(&self, time: Duration) -> bool {
+        self.folder_schedule.has_write_since(time)
+    }
+
     pub(crate) fn stage(&self, facts: Facts<'_>) -> CheckpointStage {
         self.checkpoints.stage(facts.machine)
     }

@@ -10,6 +10,7 @@ mod performing;
 mod restoring;
 mod startup;
 mod stored_code;
+mod ticks;
 mod worker_batch;
 
 use std::cell::RefCell;
@@ -23,9 +24,9 @@ use concoord_core::replica::{Action, Event, Rejoin, Replica};
 use concoord_protocol::code::Code;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
-use tokio::time::MissedTickBehavior;
 
 pub(super) use self::durability::Disk;
+use self::ticks::Ticks;
 use self::worker_batch::WorkerBatch;
 use crate::access::AuditLog;
 use crate::archiver::Archiver;
@@ -214,10 +215,7 @@ impl Driver {
         serving: &mut Option<impl FnOnce()>,
         mut shutdown: Pin<&mut impl Future<Output = ()>>,
     ) -> End {
-        let mut ticks = tokio::time::interval(TICK);
-        // If this process was stopped or had no CPU time, the missed ticks don't count as silence
-        // of the peers.
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut ticks = Ticks::new();
         let mut leave_timeout = pin!(tokio::time::sleep(Duration::MAX));
         let mut leaving = false;
         let mut timer_deadline = None;
@@ -226,6 +224,8 @@ impl Driver {
         let mut actions = Vec::new();
         let mut storage_actions = Vec::new();
         loop {
+            // Whether to ask the replica after this turn if it is idle. Turns for calls don't ask.
+            let mut may_sleep = false;
             tokio::select! {
                 () = self.inbox.woken() => {}
                 event = disk.next() => {
@@ -233,13 +233,9 @@ impl Driver {
                         return end;
                     }
                 }
-                _ = ticks.tick() => {
-                    self.publish();
-                    self.send_batch();
-                    self.with_history(|history| history.tick(self.replica.borrow().agreed_ms()));
-                    self.advance_archive();
-                    self.replica.borrow_mut().step(Event::Reading(self.monitor.running_read()));
-                    self.inbox.post(Event::Tick);
+                () = ticks.next() => {
+                    self.tick(1);
+                    may_sleep = true;
                 }
                 () = sleep_until(timer_deadline) => {}
                 () = &mut shutdown, if !leaving => {
@@ -255,6 +251,10 @@ impl Driver {
                     };
                     return End::Stop(Ok(reason.into()));
                 }
+            }
+            if let Some(left_out) = ticks.resume() {
+                may_sleep = left_out > 0 || self.inbox.len() == 0;
+                self.end_sleep(left_out, &mut actions);
             }
             self.collect_events().await;
             self.workers.advance();
@@ -283,6 +283,28 @@ impl Driver {
             if let Some(end) = end {
                 return end;
             }
+            if may_sleep && let Some(until) = self.replica.borrow().idle_until() {
+                ticks.stop();
+                timer_deadline = Some(self.started + until);
+            }
+        }
+    }
+
+    /// Does the periodic work of the driver, and passes that many ticks to the replica.
+    fn tick(&mut self, count: u32) {
+        self.publish();
+        self.send_batch();
+        self.with_history(|history| history.tick(self.replica.borrow().agreed_ms()));
+        self.advance_archive();
+        self.replica.borrow_mut().step(Event::Reading(self.monitor.running_read()));
+        self.inbox.post_ticks(count);
+    }
+
+    /// Brings an idle replica up to date, as [`Replica::idle_until`] requires.
+    fn end_sleep(&mut self, left_out_ticks: u32, actions: &mut Vec<Action>) {
+        if left_out_ticks > 0 {
+            self.replica.borrow_mut().turn(self.started.elapsed(), wall_ms(), actions);
+            self.tick(left_out_ticks);
         }
     }
 

@@ -26,6 +26,12 @@ impl Inbox {
         self.wake();
     }
 
+    /// Adds that many ticks, and wakes the driver.
+    pub(crate) fn post_ticks(&self, count: u32) {
+        self.0.events.borrow_mut().extend((0..count).map(|_| Event::Tick));
+        self.wake();
+    }
+
     /// Makes the driver take a turn, even without an event.
     pub(crate) fn wake(&self) {
         self.0.woken.notify_one();

@@ -207,6 +207,11 @@ impl Requests {
         self.readers.proposed_at.retain(|_, at| now < *at + PUBLISH_DELAY);
     }
 
+    /// Returns the local time at which the next reader stops waiting for events.
+    pub(crate) fn next_reader_end(&self) -> Option<Duration> {
+        self.readers.waiting.next_end()
+    }
+
     fn end_poll(&mut self, id: ReaderId) {
         self.readers.all.remove(&id);
         self.connections.remove_reader(id.connection);

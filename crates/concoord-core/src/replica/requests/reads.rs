@@ -100,6 +100,13 @@ impl Reads {
         self.held.push(Read { connection, kind: ReadKind::KeepAlive(session) });
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.held.is_empty()
+            && self.queued.is_empty()
+            && self.unconfirmed.is_empty()
+            && self.confirmed.is_empty()
+    }
+
     pub(super) const fn has_held(&self) -> bool {
         !self.held.is_empty()
     }

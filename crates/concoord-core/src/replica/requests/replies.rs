@@ -68,6 +68,11 @@ impl ReplyBudget {
         if self.has_room() { self.queue.pop_front() } else { None }
     }
 
+    /// Whether a connection waits for its turn.
+    pub(super) fn has_queue(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
     const fn has_room(&self) -> bool {
         self.used <= self.limit
     }

@@ -105,6 +105,11 @@ impl FolderSchedule {
         Some((last + AFTER_LAST_WRITE).min(first + AFTER_FIRST_WRITE).max(self.pause_until))
     }
 
+    /// Whether a write that no checkpoint covers has ended after that local time.
+    pub(super) fn has_write_since(&self, time: Duration) -> bool {
+        self.has_new_write || self.unsaved.is_some_and(|writes| writes.last > time)
+    }
+
     pub(super) const fn has_unsaved_writes(&self) -> bool {
         self.has_new_write || self.unsaved.is_some()
     }

@@ -102,6 +102,11 @@ impl StatePipes {
         longest
     }
 
+    /// Whether no state is being saved.
+    pub(super) fn is_empty(&self) -> bool {
+        self.readers.is_empty()
+    }
+
     pub(super) fn take(&mut self, id: SnapshotId) -> Option<StateReader> {
         self.readers.remove(&id)
     }

@@ -63,6 +63,8 @@ pub(super) struct Host {
     inbox: Inbox,
     /// Notified when the journal has changed, and so may release answers that it holds back.
     pub(super) released: Notify,
+    /// Notified when an idle worker may have got work, and so must be checked again.
+    needs_checks: Notify,
     pub(super) monitor: SetOnce<Rc<Monitor>>,
     /// Delivers the result of the last export.
     export_tx: Cell<Option<oneshot::Sender<Exported>>>,
@@ -151,6 +153,7 @@ impl Host {
             changed: Notify::new(),
             inbox,
             released: Notify::new(),
+            needs_checks: Notify::new(),
             monitor: SetOnce::new(),
             export_tx: Cell::new(None),
             stored_checkpoints: Cell::new(0),
@@ -278,6 +281,7 @@ impl Host {
                     Some(event) => self.deliver(Some(event)),
                     None => self.changed.notified().await,
                 }
+                self.needs_checks.notify_one();
                 continue;
             }
             if let Err(error) = send(next, &mut out, writer, states).await {
@@ -407,14 +411,16 @@ impl Host {
             if self.observe(monitor, passed) {
                 return "it did not answer a request in time".into();
             }
-            let journal = self.journal.borrow();
-            if journal.is_invalid() {
+            if self.journal.borrow().is_invalid() {
                 return "it has run a call that must be skipped".into();
             }
-            if states.borrow_mut().stalled(Instant::now(), |id| journal.is_saving(id))
-                > load_timeout
-            {
+            let is_saving = |id| self.journal.borrow().is_saving(id);
+            if states.borrow_mut().stalled(Instant::now(), is_saving) > load_timeout {
                 return format!("saving its state made no progress for {load_timeout:?}");
+            }
+            let is_idle = self.journal.borrow().is_worker_idle() && states.borrow().is_empty();
+            if is_idle {
+                self.needs_checks.notified().await;
             }
         }
     }

@@ -93,6 +93,11 @@ impl WaitingReaders {
         Some(self.marks.cursor(is_hosted))
     }
 
+    /// Returns when the time of the next reader is over.
+    pub(crate) fn next_end(&self) -> Option<Duration> {
+        self.ends.first().map(|(until, _)| *until)
+    }
+
     /// Removes the readers whose time is over, and returns them with their cursors.
     pub(crate) fn take_ended(&mut self, now: Duration) -> Vec<EndedWait> {
         let ended = self.ends.iter().take_while(|(until, _)| *until <= now);
