@@ -459,6 +459,10 @@ impl Clients {
         }
     }
 
+    pub(crate) const fn inbox(&self) -> &Inbox {
+        &self.inbox
+    }
+
     /// Queues an answer for the next [`Self::flush`]. Does nothing if the client has disconnected.
     pub(crate) fn answer(&self, id: ConnectionId, answer: Answer) {
         let connections = self.connections.borrow();

@@ -256,10 +256,15 @@ impl Acceptor {
         let mut checks = interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
+            // The checks of an idle folder wait until its replica wakes.
+            let check_is_due = async {
+                self.clients.inbox().ticked().await;
+                checks.tick().await;
+            };
             tokio::select! {
                 // New connections come last, so that a flood of them delays nothing else.
                 biased;
-                _ = checks.tick() => {
+                () = check_is_due => {
                     self.authenticator.tick();
                     self.clients.tick();
                     self.audit.tick();

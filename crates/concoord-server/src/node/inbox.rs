@@ -17,6 +17,8 @@ struct Shared {
     events: RefCell<Vec<Event>>,
     /// Notified when the driver must take a turn.
     woken: Notify,
+    /// Notified when the replica gets ticks.
+    ticked: Notify,
 }
 
 impl Inbox {
@@ -29,7 +31,14 @@ impl Inbox {
     /// Adds that many ticks, and wakes the driver.
     pub(crate) fn post_ticks(&self, count: u32) {
         self.0.events.borrow_mut().extend((0..count).map(|_| Event::Tick));
+        self.0.ticked.notify_one();
         self.wake();
+    }
+
+    /// Waits until the replica has got a tick since the last call. Periodic work that waits for this
+    /// does not wake an idle folder. Only one task may use this.
+    pub(crate) async fn ticked(&self) {
+        self.0.ticked.notified().await;
     }
 
     /// Makes the driver take a turn, even without an event.
