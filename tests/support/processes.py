@@ -47,6 +47,17 @@ def cpu_seconds(pids: Iterable[int]) -> float:
     return seconds
 
 
+def wake_ups(pid: int) -> int:
+    """Return how often the present threads of a process and its descendants have gone to sleep."""
+    count = 0
+    for task in Path(f"/proc/{pid}/task").iterdir():
+        # The thread may end meanwhile.
+        with contextlib.suppress(OSError):
+            status = (task / "status").read_text()
+            count += int(status.partition("\nvoluntary_ctxt_switches:")[2].split()[0])
+    return count + sum(map(wake_ups, children_of(pid)))
+
+
 def memory_of(pid: int, field: str = "Pss") -> int:
     """Return the proportional set size of a process and its descendants, or a part of it."""
     try:

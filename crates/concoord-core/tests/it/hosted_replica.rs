@@ -238,7 +238,7 @@ impl Harness {
     }
 }
 
-fn config(durable: bool) -> Config {
+pub(crate) fn config(durable: bool) -> Config {
     let address = ([127, 0, 0, 1], 14000).into();
     Config {
         member: Member { durable, ..Member::new(ReplicaId(1), address) },

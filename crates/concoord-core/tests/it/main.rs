@@ -12,6 +12,7 @@ mod deployments;
 mod diverged_replicas;
 mod event_faults;
 mod event_polls;
+mod folders;
 mod golden;
 mod history;
 mod hosted_replica;
