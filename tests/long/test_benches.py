@@ -27,6 +27,7 @@ LOADS = {
     "events": (f"{BRIEF} --readers 40 --rates 0 --old-program {PROGRAM}", "| watches, old |"),
     "export": ("--accounts 10 20", "| 20 |"),
     "failover": ("--rounds 1", "| a silent host | etcd |"),
+    "folder": (f"--base {sys.executable} {BRIEF} --idle 0.3", "| wake-ups of an idle folder"),
     "gateway": ("--rounds 1 --seconds 1", "| read | 64 |"),
     "growth": ("--sizes 2000 4000 --rounds 1 --calls 100", "| freeing the items: longest call"),
     "history": (f"{BRIEF} --least 0", "| 64 clients, hosted, durable |"),
