@@ -38,6 +38,7 @@ pub(super) enum ToAppender {
     Rewind(Position, Sender<()>),
     Erase(Erasure),
     MakeRoom,
+    ContinueLastFile,
     Stop,
 }
 
@@ -118,6 +119,11 @@ impl Appender {
                     done.send(()).unwrap_or_default();
                 }
                 ToAppender::MakeRoom => self.give_way(),
+                ToAppender::ContinueLastFile => {
+                    if let Err(error) = self.segments.continue_last() {
+                        tracing::debug!("the history begins a new file: {error}");
+                    }
+                }
                 ToAppender::Stop => return,
             }
             self.figures.bytes.store(self.segments.bytes(), Ordering::Relaxed);

@@ -95,6 +95,13 @@ impl History {
         }))
     }
 
+    /// Lets the records of this process go to the last file of an earlier process, if that file is small.
+    /// Call this before the first record. A script may open its folder thousands of times, and each file
+    /// takes a block of the disk.
+    pub(crate) fn continue_last_file(&self) {
+        self.send(ToAppender::ContinueLastFile);
+    }
+
     /// Takes the next records of the core.
     pub(crate) fn append(&self, batch: &Batch) {
         if self.collected.borrow().until != batch.from {

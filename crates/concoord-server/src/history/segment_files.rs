@@ -93,7 +93,18 @@ impl SegmentFiles {
         Ok(path)
     }
 
-    /// Whether that file takes more blocks.
+    /// Lets the newest file take more blocks, if it has that path and its valid blocks end at its `size`.
+    pub(super) fn reopen(&mut self, path: &Path, size: u64) -> io::Result<()> {
+        if path == self.folder.join(self.last_number.to_string()) {
+            let file = OpenOptions::new().write(true).open(path)?;
+            if file.metadata()?.len() == size {
+                self.open = Some((file, size));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the newest file takes more blocks.
     pub(super) const fn is_open(&self) -> bool {
         self.open.is_some()
     }

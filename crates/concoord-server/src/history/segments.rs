@@ -26,6 +26,9 @@ const BLOCK_OVERHEAD_BYTES: u64 = 128;
 /// What a file may take besides its content.
 const FILE_OVERHEAD_BYTES: u64 = 4 << 10;
 
+/// A new process continues only a smaller segment, because each start reads the whole last one.
+const CONTINUED_BYTES_MAX: u64 = 256 << 10;
+
 /// How long the replacement of a file waits for the queries that read it. Later, these report a gap.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -166,6 +169,19 @@ impl Segments {
         let mut segments = Self { all, bytes, limit, files };
         segments.trim(0);
         segments
+    }
+
+    /// Appends the next blocks to the last segment of an earlier process, if that segment is small.
+    pub(super) fn continue_last(&mut self) -> io::Result<()> {
+        if let Some(files) = &mut self.files
+            && let Some(segment) = self.all.back()
+            && segment.bytes < CONTINUED_BYTES_MAX
+            && let Some(block) = segment.blocks.last()
+            && let Place::File(offset) = block.place
+        {
+            files.reopen(&segment.path, offset + block.index.records_bytes as u64)?;
+        }
+        Ok(())
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &Arc<Segment>> {

@@ -86,6 +86,25 @@ fn all(entries: Range<u64>) -> Vec<u64> {
 }
 
 #[tokio::test]
+async fn starts_of_a_folder_share_a_file_also_after_a_torn_write() {
+    let folder = tempfile::tempdir().unwrap();
+    for first in [1, 11, 21] {
+        let (running, ended) = std::sync::mpsc::channel::<()>();
+        let path = Some(folder.path().join("history"));
+        let history = History::start(path, Some(LIMIT), None, running).unwrap().unwrap();
+        history.continue_last_file();
+        append(&history, first..first + 10);
+        history.stop();
+        ended.recv().expect_err("the thread ends without a message");
+        let [file] = &files(folder.path())[..] else { panic!("{:?}", files(folder.path())) };
+        change(file, |bytes| bytes.extend_from_slice(b"hst1 and no more"));
+    }
+    let (entries, page) = read(&start(Some(folder.path())), after(0)).await;
+    assert_eq!(entries, all(1..31));
+    assert!(!page.is_lost);
+}
+
+#[tokio::test]
 async fn queries_select_by_object_class_token_time_and_position() {
     let history = start(None);
     append(&history, 1..3000);

@@ -83,7 +83,11 @@ impl Disk {
         let limit = if config.object.witness { Some(0) } else { config.history_bytes };
         let (folder, lock_guard) =
             self.storage.as_ref().map(|it| (it.history(), it.lock_guard())).unzip();
-        Ok(History::start(folder, limit, config.history_keep, lock_guard)?.map(Rc::new))
+        let history = History::start(folder, limit, config.history_keep, lock_guard)?;
+        if config.stays_alone {
+            history.iter().for_each(History::continue_last_file);
+        }
+        Ok(history.map(Rc::new))
     }
 
     pub(super) fn discard(&mut self, rejoin: &[Address]) -> Result<(), StorageError> {
