@@ -50,7 +50,7 @@ pub struct Config {
     /// Random bytes that are new in each process. This replica writes them to the log in each term
     /// that it leads.
     pub salt: Salt,
-    /// Whether this replica serves a folder of `concoord.open`, and so is meant to be the only member.
+    /// Whether this replica serves a folder of `concoord.open` or `concoord dev`, and so is meant to be the only member.
     pub stays_alone: bool,
     /// The interval of [`Event::Tick`].
     pub tick: Duration,
@@ -86,9 +86,6 @@ pub struct Config {
     pub quotas: QuotaConfig,
     /// Whether the replica returns [`Action::History`]. Otherwise it computes no records.
     pub keeps_history: bool,
-    /// Whether this replica serves a folder of `concoord.open` or `concoord dev`. Such a replica
-    /// cancels an upgrade as soon as the operator is not connected.
-    pub stays_alone: bool,
 }
 
 /// How a replica finds its cluster after [`Action::Restart`], besides its original configuration.

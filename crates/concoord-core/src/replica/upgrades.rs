@@ -213,9 +213,9 @@ pub(crate) fn cancel_if_abandoned(
     is_awaited: impl FnOnce(CallId) -> bool,
 ) -> Option<Command> {
     let upgrade = facts.machine.state().upgrade.as_ref()?;
-    // With further members, the operator might be connected to one of those.
-    let is_alone = facts.config.stays_alone && facts.view().members.len() == 1;
-    let is_abandoned = is_alone && facts.is_serving_leader() && !is_awaited(upgrade.call);
+    // In a cluster, the operator might be connected to another member.
+    let is_abandoned =
+        facts.serves_folder() && facts.is_serving_leader() && !is_awaited(upgrade.call);
     is_abandoned.then_some(Command::EndUpgrade(upgrade.migration.id, Err(UpgradeError::Cancelled)))
 }
 

@@ -263,7 +263,6 @@ pub(crate) fn config(durable: bool) -> Config {
         greeting: Duration::ZERO,
         quotas: QuotaConfig::UNLIMITED,
         keeps_history: false,
-        stays_alone: false,
         greeted_by: None,
         backlog_limit: None,
     }

@@ -83,7 +83,6 @@ pub(crate) fn config(id: u64, durable: bool) -> Config {
         greeting: Duration::from_millis(300),
         quotas: QuotaConfig::UNLIMITED,
         keeps_history: false,
-        stays_alone: false,
         greeted_by: None,
         backlog_limit: None,
     }

@@ -239,7 +239,6 @@ impl Cluster {
             greeting: Duration::from_millis(300),
             quotas: QuotaConfig::UNLIMITED,
             keeps_history: false,
-            stays_alone: false,
             greeted_by: None,
             backlog_limit: None,
         };

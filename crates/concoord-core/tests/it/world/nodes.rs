@@ -169,7 +169,6 @@ impl World {
             greeting: Duration::from_millis(300),
             quotas: QuotaConfig::UNLIMITED,
             keeps_history,
-            stays_alone: false,
             greeted_by: None,
             backlog_limit: None,
         };

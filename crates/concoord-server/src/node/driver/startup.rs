@@ -288,7 +288,6 @@ fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
         refused_is_dead: config.refused_is_dead,
         greeting: GREETING,
         keeps_history: false,
-        stays_alone: config.stays_alone,
         quotas: QuotaConfig {
             chosen: config.quotas,
             defaults: default_quotas(config.data_dir.as_deref())?,
