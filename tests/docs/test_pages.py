@@ -103,6 +103,14 @@ def test_deployment_examples_run(folder: Path, page: str, hosted: str, output: s
     assert run(blocks(page, "python"), hosted, folder / "example.py") == output
 
 
+def test_examples_of_the_folder_guide_run(folder: Path) -> None:
+    cart, opening, reopening = blocks("docs/guide/folder.md", "python")
+    (folder / "shop.py").write_text(cart)
+    for expected in "1\n", "2\n":
+        command = [sys.executable, "-B", "-c", opening + reopening]
+        assert subprocess.check_output(command, text=True) == expected
+
+
 def test_versions_in_the_upgrade_guide_replace_each_other(folder: Path) -> None:
     first, migrating = blocks("docs/guide/upgrade.md", "python")
     (folder / "hits.py").write_text(first)
