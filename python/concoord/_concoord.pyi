@@ -113,8 +113,8 @@ class Client:
         """Return whether no other client shares the session."""
     def holds_something(self) -> bool:
         """Return whether the session has an open call, or holds something of a built-in object."""
-    def sources(self, timeout: float, /) -> dict[str, bytes]:
-        """Return the stored source files. Unlike `code`, this also returns while Python exits."""
+    def code_within(self, timeout: float, /) -> tuple[list[str], dict[str, bytes]]:
+        """Return what `code` returns. Unlike `code`, this also returns while Python exits."""
     def create_again(self) -> None: ...
     def inner_call(
         self,

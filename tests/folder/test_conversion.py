@@ -106,6 +106,38 @@ def test_update_of_a_package_converts_once_and_keeps_a_backup(project: Project, 
     assert exported_items(project.command("export", "--backup", str(backup)).stdout) == [1, 2]
 
 
+def test_conversion_does_not_run_the_stored_hook_again(project: Project, tea: Tea) -> None:
+    project.output(OPEN + "cart.add(1)")
+    hook = "\n    def __concoord_migrate__(self): self.items.append('migrated')\n"
+    project.write("shop.py", "import tea" + SHOP + hook)
+    assert project.output(SHOW) == "[1, 'migrated']"
+    tea.install("2.0.0")
+    assert project.output(SHOW) == "[1, 'migrated']"
+
+
+def test_class_of_another_branch_is_kept_although_its_package_is_gone(project, tea) -> None:
+    with_coupons = "import tea" + SHOP + "class Coupon:\n    def use(self): self.is_used = True\n"
+    project.write("shop.py", with_coupons)
+    project.output(OPEN + "cart.add(1); db.get(shop.Coupon, 'a').use()")
+    tea.uninstall()
+    project.write("shop.py", SHOP)
+    assert project.output(SHOW) == "[1]"
+
+    tea.install("2.0.0")
+    project.write("shop.py", with_coupons)
+    assert project.output(OPEN + "print(db.get(shop.Coupon, 'a').is_used)") == "True"
+
+
+def test_failed_restores_displace_no_backup(project: Project, tea: Tea) -> None:
+    project.output(OPEN + "cart.add(1)")
+    assert project.command("restore", "./data", "-b", "./data", "--replace").returncode == 0
+    first = project.data / "concoord-open/before-restore-1"
+    tea.uninstall()
+    for _ in range(3):
+        assert project.command("restore", str(first), "-b", "./data", "--replace").returncode == 1
+    assert first.exists()
+
+
 def test_values_keep_their_names_although_the_old_code_no_longer_imports(project, tea) -> None:
     project.write("shop.py", "import tea" + VALUES)
     project.output(OPEN + "cart.fill()")

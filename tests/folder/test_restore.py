@@ -47,7 +47,7 @@ def test_restore_goes_back_and_can_be_undone(project: Project) -> None:
     assert settings() == before
     assert int(project.output(TOKEN)) > token
 
-    succeed(project, "restore", "data/concoord-open/replaced-1", "-b", "./data", "--replace")
+    succeed(project, "restore", "data/concoord-open/before-restore-1", "-b", "./data", "--replace")
     assert project.output(SHOW) == "[1, 2]"
 
 
@@ -56,7 +56,7 @@ def test_calls_after_the_last_checkpoint_are_replaced_and_kept_in_a_copy(project
     count = int(kill_after_call(project, OPEN, "cart.add(1)"))
     succeed(project, "restore", "saved", "-b", "./data", "--replace")
     assert project.output(SHOW) == "[1]"
-    of_copy = SHOW.replace("./data", "./data/concoord-open/replaced-1")
+    of_copy = SHOW.replace("./data", "./data/concoord-open/before-restore-1")
     assert project.output(of_copy) == str([1] * count)
 
 
@@ -72,11 +72,19 @@ def test_folder_is_restored_into_a_new_one_but_not_while_either_is_open(project:
 
 
 @pytest.mark.usefixtures("_saved")
-def test_damaged_folder_advises_a_restore_that_keeps_its_files(project: Project) -> None:
-    for log in project.data.glob("log-*"):
-        log.unlink()
+@pytest.mark.parametrize("lost", ["log-*", "identity"])
+def test_damaged_folder_advises_a_restore_that_keeps_its_files(project: Project, lost) -> None:
+    for file in project.data.glob(lost):
+        file.unlink()
     error = project.error(SHOW)
     assert "--data-dir" not in error
     succeed(project, *(it.replace("BACKUP", "saved") for it in advised_command(error)))
     assert project.output(SHOW) == "[1]"
-    assert (project.data / "replaced-1/identity").exists()
+    assert list(project.data.glob("replaced-1/store-*"))
+
+
+def test_folder_that_others_can_change_needs_trust(project: Project) -> None:
+    project.output(OPEN + "cart.add(1)")
+    project.data.chmod(0o777)
+    refused = project.command("restore", "./data", "-b", "./new")
+    assert (refused.returncode, "--trust" in refused.stderr) == (8, True)

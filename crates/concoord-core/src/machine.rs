@@ -165,7 +165,7 @@ impl Machine {
             // A backup keeps its version, since its state may not fit an earlier one.
             state.view.version = if is_backup { version.max(state.view.version) } else { version };
         }
-        if state.view.version < Version::V5 && state.catalog.code.has_outlines() {
+        if state.view.version < Version::V5 && state.catalog.code.has_notes() {
             let code = Arc::new(state.catalog.code.without_notes());
             Arc::make_mut(&mut state.catalog).code = code;
         }

@@ -4,6 +4,8 @@
 //! fingerprint. Workers of release 2.3 would count them as source files, so a cluster stores notes only
 //! from version 5 on.
 
+use bytes::Bytes;
+
 use crate::code::{Code, Sources};
 
 const NOTES: &str = "concoord/notes/";
@@ -20,11 +22,37 @@ pub const OUTLINES: &str = "concoord/notes/outlines/";
 const OF_OLD_CODE: &str = "concoord/notes/old/";
 
 impl Code {
-    /// Returns whether the code has [outlines](OUTLINES). Code that release 2.3 or an earlier one has
-    /// installed has none.
+    /// Returns whether the module of each class has an [outline](OUTLINES). Code that release 2.3 or an
+    /// earlier one has installed has none, and a later upgrade may have kept a part of such code.
     #[must_use]
     pub fn has_outlines(&self) -> bool {
-        self.sources.keys().any(|file| file.starts_with(OUTLINES))
+        let mut classes = self.classes().into_iter().filter(|class| !self.is_absent(class));
+        classes.all(|class| {
+            let module = class.rsplit_once('.').map_or("", |(module, _)| module);
+            self.has_outline(&module.replace('.', "/"))
+        })
+    }
+
+    /// Returns whether the outlines tell the old fields of all classes that the `new` code may have
+    /// changed. A module that only a method imports has no outline, so it must not have changed.
+    #[must_use]
+    pub fn has_outlines_for(&self, new: &Self) -> bool {
+        let is_known = |(file, text): (String, Bytes)| {
+            let module = file.trim_end_matches(".py").trim_end_matches("/__init__");
+            self.has_outline(module) || new.sources.get(&file).is_none_or(|it| *it == text)
+        };
+        self.has_outlines() && self.python_files().into_iter().all(is_known)
+    }
+
+    /// `module` is the path of the module without `.py`.
+    fn has_outline(&self, module: &str) -> bool {
+        self.sources.contains_key(&format!("{OUTLINES}{module}.py"))
+    }
+
+    /// Returns whether the code has any note.
+    #[must_use]
+    pub fn has_notes(&self) -> bool {
+        self.sources.keys().any(|file| file.starts_with(NOTES))
     }
 
     /// Returns the source files, without the notes.

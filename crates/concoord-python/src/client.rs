@@ -140,16 +140,17 @@ impl Client {
         Ok((code.classes(), sources_of(&code)))
     }
 
-    /// Returns only the source files, within `timeout` seconds. Unlike other calls, this one can't be
+    /// Returns the same as `code`, within `timeout` seconds. Unlike other calls, this one can't be
     /// interrupted, and does not park its thread if the interpreter exits.
     #[pyo3(signature = (timeout, /))]
-    fn sources(&self, py: Python<'_>, timeout: f64) -> PyResult<Sources> {
+    fn code_within(&self, py: Python<'_>, timeout: f64) -> PyResult<(Vec<String>, Sources)> {
         let method = Operation::GetCode.method();
         let arguments = concoord::Arguments::default();
         let answer = py
             .detach(|| self.client.call_with(method, &arguments, duration(timeout), &mut || false));
         let answer = answer.map_err(|error| to_exception(py, &error))?;
-        Ok(sources_of(&decode_code(&answer)?))
+        let code = decode_code(&answer)?;
+        Ok((code.classes(), sources_of(&code)))
     }
 
     /// Sends calls with one write. Does not wait for the results, which arrive in `gather`.

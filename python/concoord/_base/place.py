@@ -44,7 +44,8 @@ def is_bare_name(text: str) -> bool:
 
 def is_relative_path(text: str) -> bool:
     """Return whether a text with a slash is a path like `data/shop`, and not a mistyped address."""
-    return "/" in text and ":" not in text.partition("/")[0]
+    addresses = text.partition("?")[0]
+    return "/" in addresses and ":" not in addresses.partition("/")[0]
 
 
 def folder_advice(text: str) -> str:

@@ -141,8 +141,9 @@ class Host:
         If `failures` is given, each exception of a timer or hook is appended to it after it is
         logged. `LocalObjects` uses that to raise the exception in the test.
 
-        A worker that `is_converting` has new code, but gets the notes of the old code with its
-        source files. It exports the stored objects in place of the old worker.
+        A worker that `is_converting` takes part in a conversion. If it gets the notes of the old
+        code, it exports the stored objects in place of the old worker. If it migrates the objects,
+        its source files are the stored ones, so it does not run their migration hooks again.
         """
         self._is_converting = is_converting
         self._old_notes: dict[str, bytes] | None = None
@@ -162,7 +163,7 @@ class Host:
         # add a local `tzdata` package to the cluster's code.
         platform = platform_parts()
         if self._is_converting and sources is not None:
-            self._old_notes = code_notes.take_old_notes(sources)
+            self._old_notes = code_notes.take_old_notes(sources) or None
         separate = scope.Separate()
         with separate:
             (first, created), code = self.hosted.load(
@@ -491,7 +492,7 @@ class Host:
         """In the new worker: read the result of `export_page` from a pipe, and migrate it."""
         from concoord._host.migration import pages
 
-        return pages.migrate_page(self.hosted, pipe, upgrade)
+        return pages.migrate_page(self.hosted, pipe, upgrade, runs_hooks=not self._is_converting)
 
 
 def _forget_last_call() -> None:

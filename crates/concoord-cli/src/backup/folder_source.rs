@@ -61,8 +61,9 @@ impl FolderCopy {
         let calls = copy.data.tail.calls;
         if calls > 0 && !options.last_checkpoint {
             return Err(needs_replica(format!(
-                "was not closed normally, so its last checkpoint lacks calls ({calls}). Open and \
-                 close the folder once, or read it without these calls by adding --last-checkpoint"
+                "was killed or has an object that can't be saved, so its last checkpoint lacks calls \
+                 ({calls}). After a kill, open and close the folder once. --last-checkpoint reads the \
+                 folder without these calls"
             )));
         }
         if calls > 0 {

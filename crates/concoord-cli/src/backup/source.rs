@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::io::{self, BufWriter};
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -42,14 +43,21 @@ fn is_archive(path: &Path) -> bool {
         || !path.exists() && path.to_string_lossy().contains("://")
 }
 
+/// Whether a folder belongs to this user, and no other user may write to it.
+fn is_only_ours(folder: &Path) -> bool {
+    let own_user = rustix::process::geteuid().as_raw();
+    folder.metadata().is_ok_and(|it| it.uid() == own_user && it.mode() & 0o022 == 0)
+}
+
 /// A backup that was checked.
 pub(crate) struct Source {
     pub(crate) file: File,
     pub(crate) backup: BackupFile,
     /// For messages.
     pub(crate) name: String,
-    /// Whether the backup was made from a data folder on this host, which needs no signature.
-    is_local_folder: bool,
+    /// Whether the backup was made from a data folder that only this user can change. Such a backup
+    /// needs no signature.
+    is_own_folder: bool,
 }
 
 impl Source {
@@ -67,7 +75,8 @@ impl Source {
     ) -> Result<Self, Failure> {
         if at.is_none() && ClosedFolder::exists(path) {
             let source = Self::of_folder(&FolderCopy::at_rest(path, folder)?, key_file)?;
-            return Ok(Self { name: path.display().to_string(), ..source });
+            let name = path.display().to_string();
+            return Ok(Self { name, is_own_folder: is_only_ours(path), ..source });
         }
         let name = transfer::name(path, "input");
         if is_archive(path) || !path.exists() && at.is_some() {
@@ -89,7 +98,10 @@ impl Source {
         let file = BufWriter::with_capacity(BUFFER_BYTES, tempfile::tempfile().map_err(no_room)?);
         let file = copy.write(file, &std::env::temp_dir(), key_file)?.writer;
         let file = file.into_inner().map_err(no_room)?;
-        Ok(Self { is_local_folder: true, ..Self::check(Ok(file), "the folder".into(), key_file)? })
+        let mut source = Self::check(Ok(file), "the folder".into(), key_file)?;
+        // This command has just signed the file, so the signature says nothing about the folder.
+        source.backup.signer = None;
+        Ok(source)
     }
 
     /// Copies a backup of a cluster into a file without a name.
@@ -116,7 +128,7 @@ impl Source {
             Ok((BackupFile::read(bar.wrap_read(file.try_clone()?), key_file)?, file))
         };
         match read() {
-            Ok((backup, file)) => Ok(Self { file, backup, name, is_local_folder: false }),
+            Ok((backup, file)) => Ok(Self { file, backup, name, is_own_folder: false }),
             Err(error @ BackupFileError::Changed) => {
                 Err(Failure::new(Exit::Refused, format!("{name} {error}")))
             }
@@ -128,7 +140,7 @@ impl Source {
     pub(crate) fn require_signature(&self, key_file: &Path, is_named: bool) -> Result<(), Failure> {
         let missing = if key_file.exists() { "" } else { ". That key file does not exist yet" };
         let text = match KeyStore::load(key_file) {
-            _ if self.backup.signer.is_some() || self.is_local_folder => return Ok(()),
+            _ if self.backup.signer.is_some() || self.is_own_folder => return Ok(()),
             Err(error) if is_named => format!("the signature can't be checked: {error}"),
             Ok(_) | Err(_) => format!(
                 "no key in {} has signed {}, and a backup can run code. If you know its origin, use \

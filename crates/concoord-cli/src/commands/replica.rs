@@ -311,7 +311,8 @@ fn configure_and_serve(
     let (backup, restoring) = restore.unzip();
     let restoring = restoring.unwrap_or_default();
     options.parent.map(end_with_parent).transpose()?;
-    if options.alone {
+    // A command that only runs the replica for a moment must still get Ctrl-C.
+    if options.alone && !options.quiet {
         // The terminal would stop a worker of its own session that reads from it. This fails if the
         // process leads a group, as it does if it has left the session already.
         rustix::process::setsid().ok();

@@ -88,6 +88,7 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
         drop(fs::remove_dir_all(&folder));
     }
     restored?;
+    KeptCopies::before_restores(&folder).delete_oldest();
     say(format!("{} now has the data of {}.", folder.display(), source.name));
     Ok(())
 }

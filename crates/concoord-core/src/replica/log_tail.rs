@@ -14,8 +14,9 @@ use crate::raft::Recovery;
 /// What the log contains after the last checkpoint, whether it is committed or not.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogTail {
-    /// The number of calls. Timers and the ends of sessions don't count, because no client got an
-    /// answer from them. Neither do requests for an upgrade, which change no object by themselves.
+    /// The number of commands from which a client may have got an answer that the checkpoint lacks.
+    /// These are calls and commits of upgrades. If the checkpoint has sessions, timers and the ends of
+    /// sessions count, too, because they can wake a waiting call.
     pub calls: u64,
     /// Whether an entry commits an upgrade. Later calls have then run other code than the checkpoint has.
     pub commits_upgrade: bool,
@@ -44,10 +45,16 @@ impl LogTail {
                 tail.adds_member |= matches!(change, Ok(Change::Add(_)));
             }
         }
+        let stored = checkpoint.summary()?;
+        // The checkpoint itself holds the calls that wait for the end of an upgrade.
+        tail.calls += u64::from(stored.is_paused);
+        let has_sessions = stored.sessions > 0;
         let (recovery, _) = Recovery::new(recovered.clone())?;
         for entry in recovery.packed_commands() {
             match unpack(entry) {
-                Ok((_, commands)) => commands.iter().for_each(|command| tail.add(command)),
+                Ok((_, commands)) => {
+                    commands.iter().for_each(|command| tail.add(command, has_sessions));
+                }
                 // A later release has written this entry, and it may contain a call.
                 Err(_) => tail.calls += 1,
             }
@@ -55,12 +62,22 @@ impl LogTail {
         Ok(tail)
     }
 
-    fn add(&mut self, command: &Command) {
-        if let Some(call) = command.call() {
-            self.calls += u64::from(Operation::of(&call.method) != Some(Operation::Upgrade));
-        }
-        self.commits_upgrade |=
+    fn add(&mut self, command: &Command, has_sessions: bool) {
+        // The request for an upgrade changes no object by itself.
+        let is_call =
+            command.call().is_some_and(|it| Operation::of(&it.method) != Some(Operation::Upgrade));
+        let is_commit =
             matches!(command, Command::EndUpgrade(_, Ok(())) | Command::CommitSparing(..));
+        let can_wake = matches!(
+            command,
+            Command::Wake
+                | Command::Fire(1..)
+                | Command::Close(_)
+                | Command::Expire(_)
+                | Command::Cancel(_)
+        );
+        self.calls += u64::from(is_call || is_commit || can_wake && has_sessions);
+        self.commits_upgrade |= is_commit;
     }
 
     /// Whether the checkpoint covers all calls.

@@ -77,8 +77,8 @@ impl ConversionError {
         let Failure { files, error } = last.expect("each target has failed");
         match (error, files) {
             (BackupError::OwnCode(error), _) => format!(
-                "the stored code is from release 2.3 or earlier, so only that code knows the names \
-                 of the stored fields, and it no longer imports: {error}"
+                "only the stored code knows the names of the stored fields, and it no longer imports: \
+                 {error}"
             ),
             (BackupError::Migration(error), Files::Stored) => {
                 format!("the stored code fails with the present Python and packages: {error}")
@@ -152,13 +152,19 @@ impl Conversion {
         store: &SharedStore,
     ) -> Result<Converted, ConversionError> {
         let Self { stored, targets, mut failures, warnings } = self;
-        // The old code may still import, but then with other packages, whose classes may have other
-        // fields. The outlines tell the fields with which the objects were written.
-        let fields = if stored.has_outlines() { OldFields::FromOutlines } else { matching.into() };
         for Target { files, code } in targets {
+            // The old code may still import, but then with other packages, whose classes may have other
+            // fields. The outlines tell the fields with which the objects were written.
+            let is_outlined = stored.has_outlines_for(&code);
+            let fields = if is_outlined { OldFields::FromOutlines } else { matching.into() };
+            let mut object = object.clone();
+            if files == Files::Stored {
+                // Such a worker runs no `__concoord_migrate__`. The objects have had the stored one.
+                object.worker = object.worker.for_conversion();
+            }
             let code = Arc::new(code);
             let migrated =
-                migrate_snapshot(snapshot.clone(), Arc::clone(&code), fields, object, store);
+                migrate_snapshot(snapshot.clone(), Arc::clone(&code), fields, &object, store);
             match migrated.await {
                 Ok(snapshot) => {
                     for warning in warnings.iter().filter(|_| files == Files::Present) {

@@ -255,16 +255,17 @@ async fn start_exporter(
 ) -> Result<MigratedProcess, BackupError> {
     let new = &migration.code;
     // The outlines describe the classes under their old names, which new code may lack after a rename.
-    let can_use_outlines = saved.has_outlines() && migration.changes.renamed.is_empty();
+    let has_outlines = saved.has_outlines() && migration.changes.renamed.is_empty();
+    let are_outlines_enough = has_outlines && saved.has_outlines_for(new);
     if fields == OldFields::FromOldCode {
         let own = MigratedProcess::exporter(spec, Arc::clone(saved), tables.clone()).await;
-        if (own.is_ok() || !can_use_outlines)
+        if (own.is_ok() || !are_outlines_enough)
             && let Some(process) = or_by_position(own, saved, new)?
         {
             return Ok(process);
         }
     }
-    if can_use_outlines {
+    if has_outlines {
         let code = Arc::new(new.with_notes_of(saved));
         return Ok(MigratedProcess::exporter(&spec.for_conversion(), code, tables.clone()).await?);
     }

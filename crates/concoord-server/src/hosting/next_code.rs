@@ -27,8 +27,8 @@ pub struct Installed<'a> {
     /// The new name of each class that the upgrade renames.
     pub renamed: &'a BTreeMap<String, String>,
     /// The field `indexes` of the installed code's
-    /// [schemas](concoord_protocol::operation::Operation::GetSchemas). Without it, no class can
-    /// become absent, and no dropped index is reported.
+    /// [schemas](concoord_protocol::operation::Operation::GetSchemas). Without it, the worker
+    /// takes the indexes from the code's outlines. If there are none, no class can become absent.
     pub indexes: Option<&'a Json>,
     /// Whether an installed class may be missing in the local files. It then runs from its stored
     /// source if its whole file is missing, and otherwise becomes [absent](Code::is_absent).

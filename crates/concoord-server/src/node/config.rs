@@ -238,7 +238,8 @@ impl WorkerSpec {
     }
 
     /// Returns the specification of a worker that takes part in a conversion. Such a worker reports fresh
-    /// outlines of its code, and exports objects by the outlines that it was given.
+    /// outlines of its code, exports objects by any old outlines that it was given, and runs no hooks for
+    /// migrations.
     pub(crate) fn for_conversion(&self) -> Self {
         let mut spec = self.clone();
         for command in &mut spec.commands {

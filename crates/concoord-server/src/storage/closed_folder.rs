@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use concoord_core::format::durable::Snapshot;
 use concoord_core::replica::LogTail;
 
-use super::data_folder::OPEN_FOLDER;
+use super::data_folder::{DataFolder, OPEN_FOLDER};
 use super::folder_watch::LOCK;
 use super::identity_file::{FolderOwner, IDENTITY};
 use super::kept_copies::copy_files;
@@ -65,7 +65,11 @@ impl ClosedFolder {
     /// If the folder is damaged, or `scratch` has no room for the copy.
     pub fn read(&self, scratch: &Path) -> Result<Option<FolderData>, StorageError> {
         if !Self::exists(&self.path) {
-            return Ok(None);
+            if DataFolder::content_of(&self.path)?.data_files(&self.path).is_empty() {
+                return Ok(None);
+            }
+            let damage = StorageError::damaged(&self.path, "the file identity is missing");
+            return Err(damage.for_folder(&self.path));
         }
         copy_files(&self.path, scratch).map_err(|error| {
             let text = format!(

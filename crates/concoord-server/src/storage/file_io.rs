@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use concoord_core::format::wal::BLOCK;
@@ -179,12 +179,6 @@ impl Segment {
         block.resize(block.len() + BLOCK, 0);
         file.read_exact_at(probe.filled_mut(), 0)?;
         Ok(file)
-    }
-
-    /// Whether `path` still names this segment. A user may have moved or replaced the folder.
-    pub(super) fn is_at(&self, path: &Path) -> bool {
-        let (Ok(own), Ok(named)) = (self.file.metadata(), fs::metadata(path)) else { return false };
-        own.dev() == named.dev() && own.ino() == named.ino()
     }
 
     /// Writes whole blocks. Returns when they are persisted.

@@ -1,7 +1,8 @@
 //! Ends the process of a replica with `--alone` whose data folder was deleted or replaced.
 //!
 //! The replica would otherwise answer writes that go to files without a name, and so lose them. A
-//! folder that was only moved keeps its files, so its replica continues.
+//! folder that was only moved keeps its files, so nothing is lost. Its replica ends when it next needs
+//! a new file.
 //!
 //! A thread checks the folder regularly, so appending to the log costs nothing more. The storage also
 //! checks before it creates, renames or deletes a file, so that it never changes another folder that

@@ -44,7 +44,7 @@ impl KeptCopies {
     /// The data that `concoord restore` has replaced.
     #[must_use]
     pub fn before_restores(data_folder: &Path) -> Self {
-        Self { data_folder: data_folder.into(), prefix: "replaced-" }
+        Self { data_folder: data_folder.into(), prefix: "before-restore-" }
     }
 
     /// Saves a checkpoint as a backup, and returns the path of the backup.
@@ -84,20 +84,26 @@ impl KeptCopies {
         })
     }
 
-    /// Lets `write` create the next copy. Then deletes the oldest ones.
+    /// Deletes all copies but the last three. Call this only after the change has succeeded: otherwise
+    /// failed attempts would displace the copy that the user is trying to restore.
+    pub fn delete_oldest(&self) {
+        let numbers = self.numbers().unwrap_or_default();
+        for old in numbers.into_iter().rev().skip(KEPT).map(|number| self.path_of(number)) {
+            // A copy that stays does no harm, and the next change tries again.
+            drop(if old.is_dir() { fs::remove_dir_all(old) } else { fs::remove_file(old) });
+        }
+    }
+
+    /// Lets `write` create the next copy.
     fn keep(&self, write: impl FnOnce(&Path) -> io::Result<()>) -> Result<PathBuf, StorageError> {
         let folder = self.data_folder.join(OPEN_FOLDER);
-        let path_of = |number: u64| folder.join(format!("{}{number}", self.prefix));
         let keep = || {
             DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-            let numbers = self.numbers_in(&folder)?;
-            let path = path_of(numbers.last().map_or(1, |last| last.saturating_add(1)));
+            let path =
+                self.path_of(self.numbers()?.last().map_or(1, |last| last.saturating_add(1)));
             write(&path)?;
             sync_folder(&folder, Kind::Snapshot)?;
             sync_folder(&self.data_folder, Kind::Snapshot)?;
-            for old in numbers.into_iter().rev().skip(KEPT - 1).map(path_of) {
-                if old.is_dir() { fs::remove_dir_all(old) } else { fs::remove_file(old) }?;
-            }
             Ok(path)
         };
         keep().map_err(|error: io::Error| {
@@ -105,9 +111,15 @@ impl KeptCopies {
         })
     }
 
+    fn path_of(&self, number: u64) -> PathBuf {
+        self.data_folder.join(OPEN_FOLDER).join(format!("{}{number}", self.prefix))
+    }
+
     /// Returns the numbers of the existing copies in ascending order.
-    fn numbers_in(&self, folder: &Path) -> io::Result<Vec<u64>> {
-        let names = fs::read_dir(folder)?.flatten().map(|file| file.file_name());
+    fn numbers(&self) -> io::Result<Vec<u64>> {
+        let names = fs::read_dir(self.data_folder.join(OPEN_FOLDER))?
+            .flatten()
+            .map(|file| file.file_name());
         let numbers = names.filter_map(|it| it.to_str()?.strip_prefix(self.prefix)?.parse().ok());
         let mut numbers = Vec::from_iter(numbers);
         numbers.sort_unstable();

@@ -407,9 +407,6 @@ impl LogWriter {
     /// Deletes the segments that the snapshot at `index` covers.
     fn truncate(&mut self, index: u64) {
         self.covered = index;
-        if self.is_folder_replaced() {
-            return;
-        }
         let segments = self.writer.cut(index);
         if !segments.is_empty() {
             self.send_to_allocator(ToSegmentAllocator::Delete(segments));
@@ -419,19 +416,10 @@ impl LogWriter {
     /// Requests a segment, unless another one is being created. If that one does not fit when it is
     /// ready, [`Self::has_space`] requests the right one.
     fn request_segment(&mut self, number: u64, bytes: u64) {
-        if !self.is_creating && !self.is_folder_replaced() {
+        if !self.is_creating {
             self.is_creating = true;
             self.send_to_allocator(ToSegmentAllocator::Create(number, bytes));
         }
-    }
-
-    /// Whether the path of a growing log now names another folder, such as a copy that a user has put
-    /// back. Segments are created and deleted by their paths, which would damage that folder.
-    fn is_folder_replaced(&self) -> bool {
-        let Some(current) = &self.current else { return false };
-        self.size == LogSize::Growing
-            && !current.is_at(&self.folder.segment(self.writer.segment()))
-            && self.folder.path().exists()
     }
 
     /// Reports a full disk as soon as a request has to wait for space, and the end of this state.

@@ -45,6 +45,13 @@ class _StoredCode(NamedTuple):
         return list(code_notes.read(self.sources, code_notes.ABSENT_CLASSES))
 
 
+class _Options(NamedTuple):
+    """Options of `concoord upgrade`, and what the user must know if the upgrade runs with them."""
+
+    words: list[str]
+    warnings: list[str]
+
+
 def install(opening: Opening, classes: Sequence[str], policy: UpgradePolicy) -> None:
     """Upgrade the folder if the local source files of these classes differ from its stored code.
 
@@ -126,7 +133,10 @@ def _upgrade(
     """Install the local files, and return the new stored code."""
     path = opening.folder.path
     arguments = [*classes, *READY_MADE] if classes else [*differences]
-    arguments += _options(stored, classes)
+    options = _options(stored, classes)
+    arguments += options.words
+    for warning in options.warnings:
+        warn(warning)
     outcome = run_upgrade(opening, arguments, f"installing {', '.join(differences)} in {path}")
     if not outcome.has_succeeded:
         reason = outcome.reason.replace(opening.folder.bootstrap, str(path))
@@ -135,7 +145,10 @@ def _upgrade(
         if outcome.earlier_backup:
             advice = _restore_advice(opening, outcome.earlier_backup)
         elif outcome.fits_by_dropping:
-            advice = f"To save a backup and drop those values, run `{command} --drop-values`."
+            advice = (
+                "To save a backup, and drop all stored fields that the new classes lack before any "
+                f"migration runs, run `{command} --drop-values`."
+            )
         else:
             advice = f"If the upgrade needs options, run it yourself: `{command} ...`."
         raise FolderError(f"the classes can't be installed in {path}: {reason}\n{advice}")
@@ -168,18 +181,20 @@ def _command_line(opening: Opening, stored: _StoredCode, classes: Sequence[str])
     needed = [str(it) for it in roots if it not in {None, Path.cwd(), _PACKAGE_ROOT}]
     variable = f"PYTHONPATH={shlex.quote(os.pathsep.join(needed))} " if needed else ""
     words = ["concoord", "upgrade", "-b", str(opening.folder.path), *classes]
+    # Without classes that the program does not name, the options would have no effect.
     if any(not it.startswith("concoord.") for it in _unnamed(stored, classes)):
-        words.append("--keep-missing")
+        words += _options(stored, classes).words
     return variable + shlex.join(words)
 
 
-def _options(stored: _StoredCode, classes: Sequence[str]) -> list[str]:
+def _options(stored: _StoredCode, classes: Sequence[str]) -> _Options:
     """Return the options for the hosted classes that the program does not name.
 
     A class that has moved to another module needs `--rename`. Without that option, the upgrade
     would treat the class as a new one that has no objects.
     """
     options = []
+    warnings = []
     keeps_missing = bool(classes)
     for new in (it for it in classes if it not in stored.classes):
         for old in _unnamed(stored, classes):
@@ -191,11 +206,11 @@ def _options(stored: _StoredCode, classes: Sequence[str]) -> list[str]:
                 # The class may have moved. The upgrade then fails, and names both options.
                 keeps_missing = False
             else:
-                warn(
+                warnings.append(
                     f"{new} is installed as a new class, and lacks the objects of {old}, which "
                     "has the same name in another module"
                 )
-    return [*options, "--keep-missing"] if keeps_missing else options
+    return _Options([*options, "--keep-missing"] if keeps_missing else options, warnings)
 
 
 def _unnamed(stored: _StoredCode, classes: Sequence[str]) -> list[str]:

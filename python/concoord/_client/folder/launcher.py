@@ -73,7 +73,7 @@ class Launcher:
         """Start the folder's replica and wait until it serves, unless one is running or starting.
 
         `classes` are the classes that a new folder hosts. An existing folder keeps its stored code.
-        If that code no longer imports, and `classes` are given, the folder gets the present files.
+        If that code no longer works, and `classes` are given, the folder gets the present files.
         """
         for _ in range(_STARTS_MAX):
             with self._folder.file(REPLICA) as lock:

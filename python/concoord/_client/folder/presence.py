@@ -41,8 +41,11 @@ _BUSY_SECONDS = 2
 _RETRY_SECONDS = 5
 """How long to wait before the next attempt, after a restart of the replica has failed."""
 
-_END_SECONDS_MAX = 10
-"""How long the last program to leave a folder waits for the replica to exit."""
+_END_SECONDS_MAX = 70
+"""How long the last program to leave a folder waits for the replica to exit.
+
+The replica allows itself a minute for its last checkpoint.
+"""
 
 _ANSWER_SECONDS_MAX = 300
 """The longest wait for a replica to answer when a folder is opened, even if calls have no limit."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from concoord._base.no_fork import no_fork
+from concoord._client.folder.launcher import READY_MADE
 from concoord.exception import ConcoordError
 
 if TYPE_CHECKING:
@@ -16,9 +17,6 @@ if TYPE_CHECKING:
 
 _SESSION_WORDS = (b"call_when_lost", b"__concoord_lost__", b"threadingobject")
 """A hosted class needs one of these names to keep anything until a session ends."""
-
-_READY_MADE_FILES = "concoord/"
-"""The ready-made classes keep something only for loops and waits, which refer to their session."""
 
 _QUERY_SECONDS = 2
 
@@ -86,6 +84,11 @@ def _is_closed(client: Client) -> bool:
 
 def _classes_see_session_ends(client: Client) -> bool:
     """Return whether the folder's stored code may keep something until a session ends."""
-    sources = client.sources(_QUERY_SECONDS)
-    texts = [text for file, text in sources.items() if not file.startswith(_READY_MADE_FILES)]
-    return any(word in text for text in texts for word in _SESSION_WORDS)
+    classes, sources = client.code_within(_QUERY_SECONDS)
+    texts = {file: it for file, it in sources.items() if not file.startswith("concoord/")}
+    # These ready-made classes keep something only for loops and waits, which use their session.
+    modules = {it.rpartition(".")[0].replace(".", "/") for it in classes if it not in READY_MADE}
+    # The source of any other ready-made class, or of an installed package, is not searched.
+    if not all(f"{it}.py" in texts or f"{it}/__init__.py" in texts for it in modules):
+        return True
+    return any(word in text for text in texts.values() for word in _SESSION_WORDS)

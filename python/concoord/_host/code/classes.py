@@ -240,7 +240,7 @@ class HostedClass:
         sys.stderr.write(f"WARNING: the object {name!r:.200} has set a timer, but {message}\n")
 
     def guards(self, instance: Any, name: str, token: int) -> bool:
-        """Return whether a fencing token is valid. No token of an absent object is."""
+        """Return whether a fencing token is valid. No token of a missing object is."""
         if not hasattr(self.cls, GUARDS_HOOK):
             message = f"{self.interface.name} can't guard calls: it has no method {GUARDS_HOOK}"
             raise TypeError(message)
@@ -348,7 +348,14 @@ class Classes(dict[str, HostedClass]):
         sys.meta_path.insert(0, Importer([name], sources))
         before = frozenset(sys.modules)
         with determinism.Apart(), Separate(), determinism.loading(Code.STORED):
-            hosted = HostedClass(name, load_class(name, is_local=False))
+            try:
+                hosted = HostedClass(name, load_class(name, is_local=False))
+            except LoadError as error:
+                raise LoadError(
+                    f"the kept objects of {name} need the source that this class last had, but "
+                    f"{error}\nInstall what that source imports, or delete these objects with "
+                    f"--remove {name} --delete-objects"
+                ) from None
         modules = imported_since(before).values()
         sentinels.find_in(it for it in modules if getattr(it.__loader__, "path", None) in sources)
         renames.install(sources)

@@ -49,9 +49,11 @@ class Installed(NamedTuple):
         fields = json.loads(Path(path).read_bytes())
         fields["sources"] = {file: it.encode("latin-1") for file, it in fields["sources"].items()}
         # No worker describes the indexes of code that no longer runs, but its outlines do.
-        if fields["indexes"] is None and (outlines := code_notes.outlines_in(fields["sources"])):
-            hosted = (it for outline in outlines for it in outline["hosted"].items())
-            fields["indexes"] = {name: outline["indexes"] for name, outline in hosted}
+        if fields["indexes"] is None:
+            outlines = code_notes.outlines_in(fields["sources"])
+            hosted = {name: it for outline in outlines for name, it in outline["hosted"].items()}
+            if any(not name.startswith("concoord.") for name in hosted):
+                fields["indexes"] = {name: it["indexes"] for name, it in hosted.items()}
         return cls(**fields)
 
     def name_before(self, name: str) -> str | None:

@@ -4,7 +4,7 @@ Pickle stores named tuples and some dataclasses by position, and enums by value.
 has written such a value knows the names of its parts. So the cluster also stores an *outline* of
 each module, among the notes of its code. `by_outline.py` reads objects with the outlines.
 
-The outlines cover the user's own modules, and the modules of packages that those refer to.
+The outlines cover the user's imported modules, and the modules of packages that those refer to.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from __future__ import annotations
 import copyreg
 import enum
 import sys
+from types import ModuleType
 from typing import TYPE_CHECKING, Any, Literal, TypedDict
 
 from concoord._base import code_notes
@@ -25,7 +26,6 @@ from concoord._values.kinds import fields_of, is_generated, is_model, is_named_t
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from types import ModuleType
 
     from concoord._host.code.classes import Classes, HostedClass
     from concoord._host.code.installed import IndexDescription
@@ -70,7 +70,7 @@ def renewed(classes: Classes, sources: dict[str, bytes]) -> dict[str, bytes]:
     Code whose outlines would exceed the limit of its size gets none.
     """
     with Apart():
-        outlines = {it.__name__: _of_module(it) for it in _described_modules(classes)}
+        outlines = {it.__name__: _of_module(it) for it in _described_modules(classes, sources)}
         for name, hosted in classes.items():
             if not hosted.absent:
                 module = name.rpartition(".")[0]
@@ -79,8 +79,7 @@ def renewed(classes: Classes, sources: dict[str, bytes]) -> dict[str, bytes]:
     others = {file: it for file, it in sources.items() if not file.startswith(code_notes.OUTLINES)}
     files = dict(others)
     for module, outline in outlines.items():
-        if outline["shapes"] or outline["hosted"]:
-            code_notes.write(files, f"{code_notes.OUTLINES}{module.replace('.', '/')}.py", outline)
+        code_notes.write(files, f"{code_notes.OUTLINES}{module.replace('.', '/')}.py", outline)
     size = sum(len(file) + len(text) for file, text in files.items())
     return files if size <= SOURCE_BYTES_MAX else others
 
@@ -116,12 +115,19 @@ def form_of(cls: type) -> Form:
     return "POSITIONS" if is_generated(cls, "__getstate__") else "ATTRIBUTES"
 
 
-def _described_modules(classes: Classes) -> list[ModuleType]:
-    own = list(with_own_imports(classes.modules()))
+def _described_modules(classes: Classes, sources: dict[str, bytes]) -> list[ModuleType]:
+    loaded = list(sys.modules.values())
+    stored = [it for it in loaded if _stored_path(it) in sources]
+    own = list(with_own_imports({*classes.modules(), *stored}))
     named = {name for module in own for name in references(module)}
-    referred = [sys.modules[it] for it in named if is_compared(it, sys.modules.get(it))]
-    ready_made = [it for name, it in sys.modules.items() if name.startswith("concoord.object.")]
-    return [*own, *referred, *ready_made]
+    return [*own, *(sys.modules[it] for it in named if is_compared(it, sys.modules.get(it)))]
+
+
+def _stored_path(module: object) -> object:
+    """Return the path of a module's loader, without running code of a lazy module."""
+    if type(module) is not ModuleType:
+        return None
+    return getattr(vars(module).get("__loader__"), "path", None)
 
 
 def _of_module(module: ModuleType) -> Outline:

@@ -192,7 +192,9 @@ def export_page(
     return pickle.dumps((parts, export.definitions(), direction, earlier))
 
 
-def migrate_page(classes: Classes, pipe: int, upgrade: Upgrade) -> MigratedPage:
+def migrate_page(
+    classes: Classes, pipe: int, upgrade: Upgrade, *, runs_hooks: bool
+) -> MigratedPage:
     """Read the result of `export_page` from a pipe, and migrate its objects and items."""
     with open_pipe(pipe) as file:
         page, definitions, direction, earlier = pickle.load(file)  # noqa: S301 - a worker of this replica wrote this pickle
@@ -207,6 +209,8 @@ def migrate_page(classes: Classes, pipe: int, upgrade: Upgrade) -> MigratedPage:
         )
     rollback.check_losses(is_last=is_last)
     migration = _Migration(classes, class_name, upgrade, direction, definitions, edit)
+    if not runs_hooks:
+        migration.skip_hooks()
     # Replace each exported entry of the list by its result right away, which frees its pickle.
     for at, (name, exported) in enumerate(objects):
         if exported is None:
@@ -251,6 +255,10 @@ class _Migration:
         self._has_hook = is_forward and hasattr(hosted.cls, MIGRATE)
         self._item_hook = getattr(hosted.cls, MIGRATE_ITEM, None) if is_forward else None
         self._unpickler = _unpickler(definitions, direction)
+
+    def skip_hooks(self) -> None:
+        self._has_hook = False
+        self._item_hook = None
 
     def of_object(self, name: str, exported: _Exported) -> Unstored:
         number = exported.number

@@ -21,10 +21,11 @@ pub(super) fn run(cluster: &ClusterOptions, python: Option<PathBuf>) -> Result<(
         say(format!("{} has no calls to repeat.", folder.display()));
         return Ok(());
     }
-    let kept = KeptCopies::before_repeated_calls(&folder).copy_folder();
-    let kept = kept.map_err(|error| Failure::new(Exit::Storage, error))?;
+    let copies = KeptCopies::before_repeated_calls(&folder);
+    let kept = copies.copy_folder().map_err(|error| Failure::new(Exit::Storage, error))?;
     note(format!("A copy of the folder is in {}.", shell_word(&kept)));
     replica::run_for_folder(&folder, cluster.key(), python, FolderTask::RepeatCalls)?;
-    say(format!("The last calls of {} ({calls}) are repeated.", folder.display()));
+    copies.delete_oldest();
+    say(format!("{} opens again, with its last calls ({calls}).", folder.display()));
     Ok(())
 }

@@ -39,7 +39,7 @@ use crate::node::replica_handle::ReplicaHandle;
 use crate::node::run_error::RunError;
 use crate::node::test_clock::TestClock;
 use crate::observe::metrics::Metrics;
-use crate::storage::{StoreThread, stored_class, was_rebuilt};
+use crate::storage::{StoreThread, shell_word, stored_class, was_rebuilt};
 use crate::task::Task;
 
 impl Driver {
@@ -149,6 +149,9 @@ impl Loaded {
             None => None,
         };
         let mut recovered = disk.open(config)?;
+        if recovered.is_none() && restoring.is_none() {
+            refuse_emptied_folder(config)?;
+        }
         let history = disk.start_history(config)?;
         let store = disk.start_store(history.as_deref(), config.disk_margin, inbox)?;
         let restored = match restoring {
@@ -165,6 +168,22 @@ impl Loaded {
         }
         Ok(Self { hosting, worker, local_code, recovered, restored, history, store })
     }
+}
+
+/// Keeps `concoord.open` from starting empty in a folder whose files an interrupted restore has moved
+/// aside.
+fn refuse_emptied_folder(config: &ReplicaConfig) -> Result<(), RunError> {
+    let Some(folder) = config.data_dir.as_deref().filter(|_| config.stays_alone) else {
+        return Ok(());
+    };
+    if !was_rebuilt(folder) {
+        return Ok(());
+    }
+    Err(RunError::Stopped(format!(
+        "its data was moved to a subfolder, probably by a restore that has not ended. Repeat `concoord \
+         restore BACKUP -b {}`",
+        shell_word(folder)
+    )))
 }
 
 fn open_monitor(disk: &Disk, inbox: &Inbox) -> io::Result<Rc<Monitor>> {

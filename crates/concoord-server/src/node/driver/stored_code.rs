@@ -10,6 +10,7 @@ use std::sync::Arc;
 use concoord_core::format::durable::{Content, Recovered, Snapshot};
 use concoord_core::replica::LogTail;
 use concoord_protocol::code::Code;
+use concoord_protocol::version::Version;
 use tokio::task::spawn_blocking;
 
 use super::restoring::stopped;
@@ -47,7 +48,7 @@ impl OpenedFolder<'_> {
         if tail.adds_member {
             return Ok(None);
         }
-        self.check_at_rest(tail, &cause)?;
+        self.check_at_rest(tail, recovered.snapshot.version(), &cause)?;
         let code = self.convert(&mut recovered.snapshot, stored.code).await?;
         Ok(Some(self.worker_for(code).await?))
     }
@@ -59,26 +60,34 @@ impl OpenedFolder<'_> {
     }
 
     /// Fails if calls follow the last checkpoint, unless the user has agreed to repeat them.
-    fn check_at_rest(&self, tail: LogTail, cause: &LoadError) -> Result<(), RunError> {
-        if tail.is_at_rest() || self.config.conversions.repeats_calls && !tail.commits_upgrade {
+    fn check_at_rest(
+        &self,
+        tail: LogTail,
+        version: Version,
+        cause: &LoadError,
+    ) -> Result<(), RunError> {
+        // A converted folder has the rules of the latest version, and the code of its checkpoint.
+        let can_repeat = version >= Version::V4 && !tail.commits_upgrade;
+        if tail.is_at_rest() || self.config.conversions.repeats_calls && can_repeat {
             return Ok(());
         }
         let folder = shell_word(self.storage.path());
-        let advice = if tail.commits_upgrade {
+        let advice = if can_repeat {
             format!(
-                "Some of these calls ran during an upgrade. Open the folder once with its former \
-                 Python and packages. If those are gone, `concoord restore {folder} -b {folder} \
-                 --replace --last-checkpoint` gives these calls up, and keeps a copy of the folder."
+                "`concoord upgrade --repeat-calls -b {folder}` keeps a copy of the folder, and repeats \
+                 these calls with the present Python and packages, which may compute other results. If \
+                 the stored files fail, the calls run with the present files."
             )
         } else {
             format!(
-                "`concoord upgrade --repeat-calls -b {folder}` keeps a copy of the folder, and repeats \
-                 these calls with the present Python and packages, which may compute other results."
+                "These calls ran during an upgrade or in release 2.2 or earlier, so only the former \
+                 Python and packages can repeat them. If those are gone, `concoord restore {folder} -b \
+                 {folder} --replace --last-checkpoint` gives these calls up, and keeps a copy of the folder."
             )
         };
         Err(RunError::Stopped(format!(
-            "the folder was not closed normally, so its last calls ({}) must run again, but its \
-             stored code no longer runs: {cause}\n{advice}",
+            "its last calls ({}) must run again, because the folder was killed or has an object that \
+             can't be saved. But its stored code no longer runs: {cause}\n{advice}",
             tail.calls
         )))
     }
@@ -108,6 +117,7 @@ impl OpenedFolder<'_> {
         }
         self.storage.replace_checkpoint(converted.snapshot.clone()).await?;
         *checkpoint = converted.snapshot;
+        KeptCopies::before_conversions(self.storage.path()).delete_oldest();
         tracing::warn!("{notice}");
         Ok(converted.code)
     }
@@ -118,7 +128,8 @@ impl OpenedFolder<'_> {
             format!(
                 "Install what that code imports. As a last resort, `concoord restore {folder} -b \
                  {folder} --replace --by-position` assigns the stored values to the present fields \
-                 in their order. That is wrong if a dataclass, named tuple or enum has changed."
+                 in their order. That is wrong if a dataclass, named tuple or enum has changed. \
+                 After a kill, it also needs --last-checkpoint, which gives up the last calls."
             )
         } else if error.has_tried_present_files() {
             "Correct the files, and open the folder again.".into()

@@ -27,7 +27,7 @@ impl LogWriter {
     }
 
     fn shrink(&mut self) -> io::Result<()> {
-        if self.current.is_none() || self.is_folder_replaced() {
+        if self.current.is_none() {
             return Ok(());
         }
         // No segment may follow one that is still blank.
