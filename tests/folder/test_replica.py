@@ -48,7 +48,10 @@ def kill(project: Project, program: Program) -> None:
 
 
 def outputs_of_two_copies(project: Project, program: str) -> list[str]:
-    shutil.copytree(project.data, project.folder / "copy")
+    # A killed replica leaves its socket, which `copytree` can't copy.
+    shutil.copytree(
+        project.data, project.folder / "copy", ignore=shutil.ignore_patterns("socket-*")
+    )
     return [project.output(program), project.output(program.replace("./data", "./copy"))]
 
 

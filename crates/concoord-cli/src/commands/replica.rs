@@ -9,6 +9,7 @@ mod ready_notice;
 use std::cell::Cell;
 use std::ffi::OsString;
 use std::hash::{BuildHasher, RandomState};
+use std::io;
 use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -333,12 +334,7 @@ fn configure_and_serve(
         refuse_format1(folder, options.data_dir.is_none(), &address)?;
     }
 
-    let _logging = if options.quiet {
-        logging::start_for_warnings().map(|()| None)
-    } else {
-        logging::start(options.debug, logger_address(options).as_deref(), &address.to_string())
-    }
-    .map_err(Failure::usage)?;
+    let _logging = start_logging(options, &address).map_err(Failure::usage)?;
     let boot_text = boot_text.map(|boot| with_key(&boot, &key_file));
     let stored = data_dir.as_deref().and_then(stored_class);
     let is_used = stored.is_some();
@@ -391,6 +387,13 @@ fn configure_and_serve(
         let served = spawn_local(serving).await;
         served.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     })
+}
+
+fn start_logging(options: &Options, address: &Address) -> io::Result<Option<logging::Guard>> {
+    if options.quiet {
+        return logging::start_for_warnings().map(|()| None);
+    }
+    logging::start(options.debug, logger_address(options).as_deref(), &address.to_string())
 }
 
 /// Returns the address of `-l`. A replica serves without its logger, so an invalid one is no error.
@@ -531,24 +534,13 @@ async fn serve(
         ended = running => ended,
         () = joining => unreachable!("it never returns"),
     };
-    match ended {
-        Ok(reason) => {
-            tracing::info!("{reason}");
-            let is_restored = outcome.take().transpose()?.is_some();
-            if is_restoring && !is_restored {
-                return Err(Failure::failed(
-                    "the restore was interrupted: repeat it with --replace",
-                ));
-            }
-            Ok(())
-        }
-        Err(error) => Err(failure(&error)),
+    let reason = ended.map_err(|error| failure(&error))?;
+    tracing::info!("{reason}");
+    let is_restored = outcome.take().transpose()?.is_some();
+    if is_restoring && !is_restored {
+        return Err(Failure::failed("the restore was interrupted: repeat it with --replace"));
     }
-}
-
-fn end_without_folder(reason: &str) -> ! {
-    note(format!("concoord: {reason}"));
-    std::process::exit(Exit::Storage as i32)
+    Ok(())
 }
 
 /// Reports that a new cluster serves, after the check has logged its warnings.

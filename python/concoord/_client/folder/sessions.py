@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from concoord._base.no_fork import no_fork
-from concoord._client.folder.launcher import READY_MADE
 from concoord.exception import ConcoordError
 
 if TYPE_CHECKING:
@@ -17,6 +16,14 @@ if TYPE_CHECKING:
 
 _SESSION_WORDS = (b"call_when_lost", b"__concoord_lost__", b"threadingobject")
 """A hosted class needs one of these names to keep anything until a session ends."""
+
+_HARMLESS_CLASSES = tuple(
+    f"concoord.object.{it}" for it in ("job", "storedjob", "schedule", "ratelimiter")
+)
+"""How the names of each folder's own classes begin.
+
+These classes keep something only for loops and waits, which refer to their session.
+"""
 
 _QUERY_SECONDS = 2
 
@@ -86,8 +93,8 @@ def _classes_see_session_ends(client: Client) -> bool:
     """Return whether the folder's stored code may keep something until a session ends."""
     classes, sources = client.code_within(_QUERY_SECONDS)
     texts = {file: it for file, it in sources.items() if not file.startswith("concoord/")}
-    # These ready-made classes keep something only for loops and waits, which use their session.
-    modules = {it.rpartition(".")[0].replace(".", "/") for it in classes if it not in READY_MADE}
+    others = [it for it in classes if not it.startswith(_HARMLESS_CLASSES)]
+    modules = {it.rpartition(".")[0].replace(".", "/") for it in others}
     # The source of any other ready-made class, or of an installed package, is not searched.
     if not all(f"{it}.py" in texts or f"{it}/__init__.py" in texts for it in modules):
         return True
