@@ -172,7 +172,7 @@ enum Command {
     /// Back up a cluster, restore a backup, or show what it contains
     #[command(subcommand)]
     Snapshot(snapshot::Command),
-    /// Replace the data of a folder by that of a backup, an archive or another folder
+    /// Restore a backup, an archive or another folder into a folder
     ///
     /// The folder must be closed. If the code of the source does not run here, its objects are converted
     /// to the present Python and packages, and if need be to the files in the current folder.

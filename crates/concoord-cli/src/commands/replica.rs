@@ -498,7 +498,7 @@ async fn serve(
         }
     };
     let is_stopping = Rc::new(Cell::new(false));
-    let lone_folder = config.data_dir.clone().filter(|_| config.stays_alone);
+    let lone_folder = if config.stays_alone { config.data_dir.clone() } else { None };
     let stop = async {
         tokio::select! {
             () = signalled() => {}

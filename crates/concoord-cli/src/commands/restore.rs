@@ -1,4 +1,4 @@
-//! `concoord restore`: replaces the data of a folder by that of a backup, an archive or another folder.
+//! `concoord restore`: replaces the data of a folder. The source is a backup, an archive or another folder.
 //!
 //! The folder's own replica does the work, and ends afterwards. It imports the source beside the
 //! present data, and switches in one transaction. So after a crash the folder has the old state or the

@@ -167,8 +167,10 @@ impl Conversion {
                 migrate_snapshot(snapshot.clone(), Arc::clone(&code), fields, &object, store);
             match migrated.await {
                 Ok(snapshot) => {
-                    for warning in warnings.iter().filter(|_| files == Files::Present) {
-                        tracing::warn!("{warning}");
+                    if files == Files::Present {
+                        for warning in &warnings {
+                            tracing::warn!("{warning}");
+                        }
                     }
                     let target = differences(&stored, &code);
                     return Ok(Converted { snapshot, code, target });

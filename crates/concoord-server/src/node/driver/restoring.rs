@@ -76,8 +76,10 @@ impl Restoring {
                 plan = Plan::Convert(planned.map_err(|error| stopped(refusal(&error)))?);
             }
         }
-        let folder = config.data_dir.as_deref().filter(|_| backup.replace);
-        let aside = folder.map(make_room).transpose()?.flatten();
+        let aside = match &config.data_dir {
+            Some(folder) if backup.replace => make_room(folder)?,
+            _ => None,
+        };
         Ok(Self { backup, plan, aside })
     }
 

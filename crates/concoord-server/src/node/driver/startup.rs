@@ -158,7 +158,9 @@ impl Loaded {
             Some(it) => Some(it.finish(recovered.take(), config, &store.shared).await?),
             None => None,
         };
-        if let Some(recovered) = recovered.as_mut().filter(|_| config.stays_alone) {
+        if config.stays_alone
+            && let Some(recovered) = &mut recovered
+        {
             let folder =
                 OpenedFolder { config, storage: disk.storage(), store: &store.shared, inbox };
             if let Some(started) = folder.start_worker(recovered).await? {
@@ -173,10 +175,8 @@ impl Loaded {
 /// Keeps `concoord.open` from starting empty in a folder whose files an interrupted restore has moved
 /// aside.
 fn refuse_emptied_folder(config: &ReplicaConfig) -> Result<(), RunError> {
-    let Some(folder) = config.data_dir.as_deref().filter(|_| config.stays_alone) else {
-        return Ok(());
-    };
-    if !was_rebuilt(folder) {
+    let Some(folder) = &config.data_dir else { return Ok(()) };
+    if !config.stays_alone || !was_rebuilt(folder) {
         return Ok(());
     }
     Err(RunError::Stopped(format!(
