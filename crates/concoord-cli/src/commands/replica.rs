@@ -543,6 +543,11 @@ async fn serve(
     Ok(())
 }
 
+fn end_without_folder(reason: &str) -> ! {
+    note(format!("concoord: {reason}"));
+    std::process::exit(Exit::Storage as i32)
+}
+
 /// Reports that a new cluster serves, after the check has logged its warnings.
 async fn report_after_check(check: JoinHandle<()>, address: Address, is_stopping: Rc<Cell<bool>>) {
     drop(check.await);
