@@ -477,6 +477,7 @@ async fn serve(
     drain: impl Future<Output = ()>,
 ) -> Result<(), Failure> {
     let (address, is_restoring) = (config.advertise.clone(), last_step.is_some());
+    let advice_if_interrupted = advice_if_interrupted(&config);
     let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::failed)?;
     let mut terminate = signal(SignalKind::terminate()).map_err(Failure::failed)?;
     let mut signalled = async move || {
@@ -538,9 +539,17 @@ async fn serve(
     tracing::info!("{reason}");
     let is_restored = outcome.take().transpose()?.is_some();
     if is_restoring && !is_restored {
-        return Err(Failure::failed("the restore was interrupted: repeat it with --replace"));
+        return Err(Failure::failed(advice_if_interrupted));
     }
     Ok(())
+}
+
+fn advice_if_interrupted(config: &ReplicaConfig) -> &'static str {
+    if config.conversions.repeats_calls {
+        "the command was interrupted: run it again"
+    } else {
+        "the restore was interrupted: repeat it with --replace"
+    }
 }
 
 fn end_without_folder(reason: &str) -> ! {
