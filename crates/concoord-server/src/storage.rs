@@ -18,7 +18,7 @@
 //! `docs/internals/disk.md` describes the files and the reasons for their format.
 
 mod backup_file;
-mod closed_folder;
+pub mod closed_folder;
 mod data_folder;
 mod discard;
 mod file_io;
@@ -55,7 +55,6 @@ use concoord_store::Store;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 pub use self::backup_file::{BackupFile, BackupFileError, BackupInput, BackupTables};
-pub use self::closed_folder::{ClosedFolder, FolderData};
 pub use self::data_folder::{Aside, OPEN_FOLDER, is_unlocked};
 use self::data_folder::{CRASH_RECORD, DataFolder};
 pub(crate) use self::data_folder::{Unlocked, delete_history, was_rebuilt};

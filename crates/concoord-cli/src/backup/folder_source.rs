@@ -4,7 +4,8 @@ use std::io::Write;
 use std::path::Path;
 
 use concoord_core::format::durable::Content;
-use concoord_server::storage::{ClosedFolder, FolderData, WrittenBackup, shell_word, write_backup};
+use concoord_server::storage::closed_folder::{ClosedFolder, FolderData};
+use concoord_server::storage::{WrittenBackup, shell_word, write_backup};
 
 use crate::backup::scratch_store::ScratchFolder;
 use crate::backup::transfer::not_written;

@@ -8,7 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use concoord_auth::KeyStore;
-use concoord_server::storage::{BackupFile, BackupFileError, ClosedFolder};
+use concoord_server::storage::closed_folder::ClosedFolder;
+use concoord_server::storage::{BackupFile, BackupFileError};
 use indicatif::ProgressFinish;
 
 use crate::backup::backup_io::open_input;

@@ -8,7 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use concoord_server::node::config::{Backup, FieldMatching};
-use concoord_server::storage::{BackupFile, ClosedFolder, KeptCopies, shell_word, stored_class};
+use concoord_server::storage::closed_folder::ClosedFolder;
+use concoord_server::storage::{BackupFile, KeptCopies, shell_word, stored_class};
 
 use crate::backup::folder_source::{FolderCopy, FolderOptions, require_closed};
 use crate::backup::source::{AtOption, Source};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use concoord::{Bootstrap, Error};
 use concoord_auth::Credentials;
-use concoord_server::storage::ClosedFolder;
+use concoord_server::storage::closed_folder::ClosedFolder;
 
 /// The default of `--boot`: the address of the first replica on this host.
 pub(crate) const BOOTSTRAP: &str = "127.0.0.1:14000";

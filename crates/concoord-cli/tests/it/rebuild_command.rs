@@ -47,10 +47,22 @@ fn rebuild_refuses_other_folders_and_running_replicas() {
     assert!(text.contains("is in use by another process"), "{text}");
     drop(storage);
 
-    fs::write(folder.path().join("thesis.tex"), "").unwrap();
-    let (code, text) = rebuild(folder.path());
+    let documents = tempfile::tempdir().unwrap();
+    fs::write(documents.path().join("thesis.tex"), "").unwrap();
+    let (code, text) = rebuild(documents.path());
     assert_eq!(code, Some(1));
     assert!(text.contains("contains thesis.tex"), "{text}");
+}
+
+#[test]
+fn rebuild_leaves_files_of_others_where_they_are() {
+    let folder = tempfile::tempdir().unwrap();
+    drop(Storage::open(folder.path(), who()).unwrap());
+    fs::write(folder.path().join("notes.txt"), "").unwrap();
+    let (code, text) = rebuild(folder.path());
+    assert_eq!(code, Some(0), "{text}");
+    assert!(folder.path().join("damaged-1/identity").exists());
+    assert!(folder.path().join("notes.txt").exists());
 }
 
 #[test]

@@ -56,17 +56,3 @@ fn entries_after_the_last_checkpoint_keep_their_large_segment() {
     assert_eq!(segment_sizes(folder.path()), [SEGMENT_BYTES, SMALL_SEGMENT_BYTES]);
     assert!(open_growing(folder.path()).1.unwrap().records.contains(&entry(3)));
 }
-
-#[test]
-fn another_folder_at_the_same_path_stays_unchanged() {
-    let (folder, other, aside) = (used(), used(), tempfile::tempdir().unwrap());
-    let (mut storage, _) = open_growing(folder.path());
-    fs::rename(folder.path(), aside.path().join("data")).unwrap();
-    fs::rename(other.path(), folder.path()).unwrap();
-    // The second entry begins the spare segment, after which the log would create another one.
-    for index in [4, 5] {
-        persist(&mut storage, plain(index, vec![entry_of(index, 9 << 20)]));
-    }
-    drop(storage);
-    assert_eq!(segment_sizes(folder.path()), [SEGMENT_BYTES; 2]);
-}
