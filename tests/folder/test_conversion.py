@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 
 import pytest
+from support.bank import Bank
 from support.folders import OPEN, SHOP, Project
 from support.needs import require
 from support.packages import Tea, follow_advice, kill_after_call
@@ -90,6 +92,10 @@ def exported_items(output: str) -> list[object]:
     return cart["state"]["items"]
 
 
+def kept_copies(project: Project) -> list[str]:
+    return sorted(it.name for it in project.data.glob("concoord-open/*-[0-9]"))
+
+
 def test_update_of_a_package_converts_once_and_keeps_a_backup(project: Project, tea: Tea) -> None:
     project.output(OPEN + "cart.add(1)")
     tea.install("1.0.1")
@@ -135,7 +141,58 @@ def test_failed_restores_displace_no_backup(project: Project, tea: Tea) -> None:
     tea.uninstall()
     for _ in range(3):
         assert project.command("restore", str(first), "-b", "./data", "--replace").returncode == 1
-    assert first.exists()
+    tea.install("1.0.0")
+    assert project.command("restore", str(first), "-b", "./data", "--replace").returncode == 0
+    assert kept_copies(project) == ["before-restore-1", "before-restore-2"]
+
+
+def test_conversions_displace_no_backup_from_before_a_migration(project: Project, tea: Tea) -> None:
+    tea.install("2.0.0", "leaf = 1")
+    project.write("shop.py", "from tea import leaf" + SHOP)
+    project.output(OPEN + "cart.add(1)")
+    # The next release of tea breaks the stored files, so the conversion itself runs the migration.
+    migration = "\n    @concoord.migration(1)\n    def double(self): self.items *= 2\n"
+    project.write("shop.py", "import tea" + SHOP + migration)
+    for version in range(3, 8):
+        tea.install(f"{version}.0.0")
+        assert project.output(SHOW) == "[1, 1]"
+    assert kept_copies(project) == ["backup-1", "converted-2", "converted-3", "converted-4"]
+
+
+def test_edited_module_beside_the_project_is_converted(project: Project, monkeypatch) -> None:
+    common = project.folder.with_name(f"{project.folder.name}-common")
+    common.mkdir()
+    monkeypatch.setenv("PYTHONPATH", str(common))
+    (common / "money.py").write_text("CENTS = 100\n")
+    project.write("shop.py", "import money" + SHOP.replace("(item)", "(item * money.CENTS)"))
+    project.output(OPEN + "cart.add(1)")
+    (common / "money.py").write_text("CENTS = 1000\n")
+    assert project.output(OPEN + "cart.add(2); print(cart.show())") == "[100, 2000]"
+
+
+def test_folder_opens_after_a_file_that_its_module_reads_was_renamed(project: Project) -> None:
+    for name in "rates.txt", "prices.txt":
+        project.write(name, "7")
+        read = f"import pathlib\nRATE = pathlib.Path({str(project.folder / name)!r}).read_text()"
+        project.write("shop.py", read + SHOP)
+        project.output(OPEN + "cart.add(1)")
+        (project.folder / name).unlink()
+    project.write("shop.py", SHOP)
+    assert project.output(SHOW) == "[1, 1]"
+
+
+def test_changed_module_without_an_outline_needs_the_last_resort(project: Project, tea) -> None:
+    lazy = SHOP.replace("self.items.append(item)", "import units; self.items.append(units.of(item))")
+    project.write("units.py", "def of(item): return item")
+    project.write("shop.py", "import tea" + lazy)
+    project.output(OPEN + "cart.add(1)")
+    tea.uninstall()
+    project.write("units.py", "def of(item): return -item")
+    project.write("shop.py", lazy)
+    error = project.error(SHOW)
+    assert "--by-position" in error
+    follow_advice(project, error)
+    assert project.output(OPEN + "cart.add(2); print(cart.show())") == "[1, -2]"
 
 
 def test_values_keep_their_names_although_the_old_code_no_longer_imports(project, tea) -> None:
@@ -252,3 +309,19 @@ def test_backup_whose_code_does_not_run_is_converted(project: Project, tea: Tea)
     restored = project.command("restore", "saved", "-b", "./new")
     assert "converted the objects of the backup to the present shop.py" in restored.stderr
     assert project.output(SHOW.replace("./data", "./new")) == "[1]"
+
+
+def test_point_of_an_archive_is_converted(project: Project, tea: Tea, tmp_path_factory) -> None:
+    with Bank(tmp_path_factory.mktemp("hosts") / "bank") as bank:
+        bank.environment["PYTHONPATH"] = os.environ["PYTHONPATH"]
+        bank.edit("import concoord\n", "import concoord, tea\n")
+        bank.open()
+        bank["ada"].book(5)
+        at = bank.archived()
+        bank["ada"].book(7)
+        bank.archived()
+    tea.install("2.0.0")
+    restored = project.command("restore", bank.url, "--at", at, "-b", "./data", "--trust")
+    assert "converted the objects of the backup to tea 2.0.0" in restored.stderr
+    shown = project.command("objects", "show", "Account", "ada", "--state", "-b", "./data")
+    assert json.loads(shown.stdout)["balance"] == 105

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import time
 
 import pytest
-from support.folders import OPEN, Project
-from support.packages import advised_command, kill_after_call
+from support.folders import OPEN, SHOP, Project
+from support.packages import advised_command, follow_advice, kill_after_call, kill_everything
+from support.paths import CONCOORD
 
 SHOW = OPEN + "print(cart.show())"
 TOKEN = OPEN + "from concoord.object.lock import Lock; it = db.get(Lock, 'a'); it.acquire()\n"
@@ -42,7 +44,7 @@ def test_restore_goes_back_and_can_be_undone(project: Project) -> None:
     assert (refused.returncode, "Add --replace" in refused.stderr) == (8, True)
     done = project.command("restore", "saved", "-b", "./data", "--replace")
     assert done.returncode == 0, done.stderr
-    assert "erased objects are back" in done.stderr
+    assert "Erased objects are back" in done.stderr
     assert project.output(OPEN + "print(cart.add(3), cart.show())") == "2 [1, 3]"
     assert settings() == before
     assert int(project.output(TOKEN)) > token
@@ -56,8 +58,64 @@ def test_calls_after_the_last_checkpoint_are_replaced_and_kept_in_a_copy(project
     count = int(kill_after_call(project, OPEN, "cart.add(1)"))
     succeed(project, "restore", "saved", "-b", "./data", "--replace")
     assert project.output(SHOW) == "[1]"
-    of_copy = SHOW.replace("./data", "./data/concoord-open/before-restore-1")
-    assert project.output(of_copy) == str([1] * count)
+
+    undo = "restore", "data/concoord-open/before-restore-1", "-b", "./data", "--replace"
+    follow_advice(project, project.command(*undo).stderr)
+    succeed(project, *undo)
+    assert project.output(SHOW) == str([1] * count)
+
+
+@pytest.mark.usefixtures("_saved")
+def test_restore_keeps_revocations_and_tells_readers_of_events(project: Project) -> None:
+    project.write("shop.py", SHOP + "    def ring(self): concoord.emit('ring')\n")
+    succeed(project, "key", "client", "web", "--call", "*", "-o", "web.token")
+    succeed(project, "key", "revoke", "web", "-b", "./data")
+    first_event = "events = concoord.events(cart); cart.ring(); print(next(events).position)"
+    position = project.output(OPEN + first_event)
+    succeed(project, "restore", "saved", "-b", "./data", "--replace")
+    read = f"concoord.events(cart, after={position}).next(timeout=0.1)"
+    assert project.error(OPEN + read).startswith("EventsLostError")
+    assert "revoked" in project.command("objects", "-b", "./data", "--key", "web.token").stderr
+
+
+def test_restore_can_pause_the_queues_of_jobs(project: Project) -> None:
+    project.output(OPEN + "db.jobs('mail').start('send')")
+    succeed(project, "restore", "./data", "-b", "./new", "--pause-jobs")
+    assert "is paused" in project.command("jobs", "-b", "./new").stderr
+
+
+@pytest.mark.usefixtures("_saved")
+@pytest.mark.long_after(2)
+@pytest.mark.parametrize("share", [0.8, 0.6, 0.2, 0.4, 0.5, 0.7, 0.75, 0.85, 0.9, 0.95])
+def test_killed_restore_leaves_the_old_data_or_the_new_data(project: Project, share) -> None:
+    """`share` is the part of a restore's duration after which the command is killed."""
+    restore = "restore", "saved", "-b", "./data", "--replace"
+    start = time.monotonic()
+    succeed(project, *restore)
+    duration = time.monotonic() - start
+    project.output(OPEN + "cart.add(2)")
+    with project.started(*CONCOORD, *restore):
+        time.sleep(share * duration)
+        kill_everything(project)
+    shown = project.output(SHOW)
+    assert shown in {"[1]", "[1, 2]"}
+    if shown == "[1]":
+        succeed(project, "restore", "data/concoord-open/before-restore-2", *restore[2:])
+        assert project.output(SHOW) == "[1, 2]"
+
+
+@pytest.mark.usefixtures("_saved")
+def test_folder_whose_data_a_restore_has_moved_aside_does_not_start_empty(project) -> None:
+    succeed(project, "rebuild", "--for-restore", "--data-dir", "data")
+    error = project.error(SHOW)
+    succeed(project, *(it.replace("BACKUP", "saved") for it in advised_command(error)))
+    assert project.output(SHOW) == "[1]"
+
+
+@pytest.mark.usefixtures("_saved")
+def test_folder_of_another_program_is_refused_in_the_words_of_a_folder(project: Project) -> None:
+    refused = project.command("restore", "saved", "-b", "./")
+    assert "which is not a file of ConCoord" in refused.stderr
 
 
 def test_folder_is_restored_into_a_new_one_but_not_while_either_is_open(project: Project) -> None:

@@ -57,7 +57,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 pub use self::backup_file::{BackupFile, BackupFileError, BackupInput, BackupTables};
 pub use self::data_folder::{Aside, OPEN_FOLDER, is_unlocked};
 use self::data_folder::{CRASH_RECORD, DataFolder};
-pub(crate) use self::data_folder::{Unlocked, delete_history, was_rebuilt};
+pub(crate) use self::data_folder::{Unlocked, delete_history, was_rebuilt, was_replaced};
 use self::discard::delete_discarded;
 pub(crate) use self::file_io::free_bytes;
 pub use self::identity_file::FolderOwner;

@@ -62,9 +62,9 @@ impl FolderCopy {
         let calls = copy.data.tail.calls;
         if calls > 0 && !options.last_checkpoint {
             return Err(needs_replica(format!(
-                "was killed or has an object that can't be saved, so its last checkpoint lacks calls \
-                 ({calls}). After a kill, open and close the folder once. --last-checkpoint reads the \
-                 folder without these calls"
+                "has calls after its last checkpoint ({calls}), because it was killed or has an object \
+                 that can't be saved. After a kill, `concoord status -b {word}` repeats these calls, \
+                 and makes a checkpoint. --last-checkpoint reads the folder without these calls"
             )));
         }
         if calls > 0 {

@@ -56,9 +56,16 @@ pub(crate) struct Source {
     pub(crate) backup: BackupFile,
     /// For messages.
     pub(crate) name: String,
-    /// Whether the backup was made from a data folder that only this user can change. Such a backup
-    /// needs no signature.
-    is_own_folder: bool,
+    origin: Origin,
+}
+
+/// What a backup was made from.
+enum Origin {
+    FileOrArchive,
+    /// A data folder that only this user can change. Such a backup needs no signature.
+    OwnFolder,
+    /// A data folder that other users can change.
+    SharedFolder,
 }
 
 impl Source {
@@ -77,7 +84,8 @@ impl Source {
         if at.is_none() && ClosedFolder::exists(path) {
             let source = Self::of_folder(&FolderCopy::at_rest(path, folder)?, key_file)?;
             let name = path.display().to_string();
-            return Ok(Self { name, is_own_folder: is_only_ours(path), ..source });
+            let origin = if is_only_ours(path) { Origin::OwnFolder } else { Origin::SharedFolder };
+            return Ok(Self { name, origin, ..source });
         }
         let name = transfer::name(path, "input");
         if is_archive(path) || !path.exists() && at.is_some() {
@@ -129,7 +137,7 @@ impl Source {
             Ok((BackupFile::read(bar.wrap_read(file.try_clone()?), key_file)?, file))
         };
         match read() {
-            Ok((backup, file)) => Ok(Self { file, backup, name, is_own_folder: false }),
+            Ok((backup, file)) => Ok(Self { file, backup, name, origin: Origin::FileOrArchive }),
             Err(error @ BackupFileError::Changed) => {
                 Err(Failure::new(Exit::Refused, format!("{name} {error}")))
             }
@@ -140,10 +148,15 @@ impl Source {
     /// Fails unless a key has signed the backup. `is_named`: the operator has chosen the key file.
     pub(crate) fn require_signature(&self, key_file: &Path, is_named: bool) -> Result<(), Failure> {
         let missing = if key_file.exists() { "" } else { ". That key file does not exist yet" };
-        let text = match KeyStore::load(key_file) {
-            _ if self.backup.signer.is_some() || self.is_own_folder => return Ok(()),
-            Err(error) if is_named => format!("the signature can't be checked: {error}"),
-            Ok(_) | Err(_) => format!(
+        let text = match (&self.origin, KeyStore::load(key_file)) {
+            (Origin::OwnFolder, _) => return Ok(()),
+            (Origin::SharedFolder, _) => format!(
+                "other users can change {}, and its data can run code. If you know its origin, use --trust",
+                self.name
+            ),
+            _ if self.backup.signer.is_some() => return Ok(()),
+            (_, Err(error)) if is_named => format!("the signature can't be checked: {error}"),
+            (Origin::FileOrArchive, _) => format!(
                 "no key in {} has signed {}, and a backup can run code. If you know its origin, use \
                  --trust, or name the key file of its cluster with --key{missing}",
                 key_file.display(),

@@ -4,7 +4,8 @@
 //! present data, and switches in one transaction. So after a crash the folder has the old state or the
 //! new one.
 
-use std::fs;
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use concoord_server::node::config::{Backup, FieldMatching};
@@ -39,7 +40,7 @@ pub(crate) struct Options {
     /// Pause all queues of jobs before any worker can connect
     #[arg(long)]
     pause_jobs: bool,
-    /// For data of release 2.3 or earlier whose code no longer imports: assign the stored values to the
+    /// The last resort if the names of the stored fields are unknown: assign the stored values to the
     /// present fields in their order. Values are wrong if a data class has changed
     #[arg(long)]
     by_position: bool,
@@ -70,11 +71,11 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     if !options.trust {
         source.require_signature(&key_file, options.key.is_given())?;
     }
-    let is_new = !folder.exists();
-    let closed = if is_new { None } else { Some(require_closed(&folder)?) };
-    let target = closed.as_ref().map_or(Ok(Target::Unused), Target::of)?;
-    let is_damaged = matches!(target, Target::Damaged(_));
-    target.keep(&folder, options, &key_file)?;
+    let is_new = create_if_missing(&folder)?;
+    let closed = require_closed(&folder)?;
+    let target = Target::of(&closed)?;
+    let (is_damaged, last_index) = (matches!(target, Target::Damaged(_)), target.last_index());
+    let kept = target.keep(&folder, options, &key_file)?;
 
     let BackupFile { metadata, snapshot, tables, classes_without_code, .. } = source.backup;
     let fields =
@@ -88,10 +89,28 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     if restored.is_err() && is_new && stored_class(&folder).is_none() {
         drop(fs::remove_dir_all(&folder));
     }
+    if let Some(kept) = kept {
+        // A copy of data that is still there would only displace the copies of earlier restores.
+        if restored.is_err() && Target::of(&closed).is_ok_and(|it| it.last_index() == last_index) {
+            KeptCopies::delete(&kept);
+        } else {
+            note(format!("The data before the restore is in {}.", shell_word(&kept)));
+        }
+    }
     restored?;
     KeptCopies::before_restores(&folder).delete_oldest();
     say(format!("{} now has the data of {}.", folder.display(), source.name));
     Ok(())
+}
+
+/// Creates the folder, so that its lock can keep programs out during the restore. Returns whether the
+/// folder was missing.
+fn create_if_missing(folder: &Path) -> Result<bool, Failure> {
+    let is_missing = !folder.exists();
+    DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(|error| {
+        Failure::new(Exit::Storage, format!("{} can't be created: {error}", folder.display()))
+    })?;
+    Ok(is_missing)
 }
 
 impl Target {
@@ -107,11 +126,23 @@ impl Target {
         Ok(if is_unused { Self::Unused } else { Self::Used(Box::new(copy)) })
     }
 
-    /// Saves the data that the restore is going to replace. Fails if the user has not agreed to that.
-    fn keep(self, folder: &Path, options: &Options, key_file: &Path) -> Result<(), Failure> {
+    /// Returns the last index of a used folder's log. Each restore increases that index.
+    fn last_index(&self) -> Option<u64> {
+        let Self::Used(copy) = self else { return None };
+        Some(copy.data.tail.last_index)
+    }
+
+    /// Saves the data that the restore is going to replace, and returns the path of that copy. Fails if
+    /// the user has not agreed to replace the data.
+    fn keep(
+        self,
+        folder: &Path,
+        options: &Options,
+        key_file: &Path,
+    ) -> Result<Option<PathBuf>, Failure> {
         let copy = match self {
-            Self::Unused => return Ok(()),
-            Self::Damaged(_) if options.replace => return Ok(()),
+            Self::Unused => return Ok(None),
+            Self::Damaged(_) if options.replace => return Ok(None),
             Self::Damaged(failure) => return Err(failure),
             Self::Used(copy) => copy,
         };
@@ -127,10 +158,8 @@ impl Target {
         let kept = if data.tail.is_at_rest() {
             copies.save_backup(&data.checkpoint, &data.default_class, key_file)
         } else {
-            copies.copy_folder()
+            copies.copy_folder(folder)
         };
-        let kept = kept.map_err(|error| Failure::new(Exit::Storage, error))?;
-        note(format!("The data before the restore is in {}.", shell_word(&kept)));
-        Ok(())
+        kept.map(Some).map_err(|error| Failure::new(Exit::Storage, error))
     }
 }

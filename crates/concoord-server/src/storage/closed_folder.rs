@@ -65,7 +65,9 @@ impl ClosedFolder {
     /// If the folder is damaged, or `scratch` has no room for the copy.
     pub fn read(&self, scratch: &Path) -> Result<Option<FolderData>, StorageError> {
         if !Self::exists(&self.path) {
-            if DataFolder::content_of(&self.path)?.data_files(&self.path).is_empty() {
+            let content = DataFolder::content_of(&self.path);
+            let content = content.map_err(|error| error.for_folder(&self.path))?;
+            if content.data_files(&self.path).is_empty() {
                 return Ok(None);
             }
             let damage = StorageError::damaged(&self.path, "the file identity is missing");

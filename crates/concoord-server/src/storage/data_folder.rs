@@ -49,6 +49,12 @@ pub(crate) fn was_rebuilt(folder: &Path) -> bool {
     DataFolder::content_of(folder).is_ok_and(|content| content.last_aside > 0)
 }
 
+/// Returns whether an earlier content of that folder was set aside to make room for a restore.
+pub(crate) fn was_replaced(folder: &Path) -> bool {
+    let mut files = fs::read_dir(folder).into_iter().flatten().flatten();
+    files.any(|file| number(&file.file_name().to_string_lossy(), REPLACED).is_some())
+}
+
 /// Returns two sizes in bytes: the total of the log, the store and the history, and the size of the
 /// store's write-ahead log (WAL).
 pub(super) fn own_and_wal_bytes(folder: &Path) -> (u64, u64) {
@@ -237,12 +243,7 @@ impl DataFolder {
         if let Some(name) = foreign
             && !content.has_data()
         {
-            let name = name.to_string_lossy();
-            let text = format!(
-                " contains {name}, which is not a file of a replica: name a new or empty folder \
-                 with --data-dir"
-            );
-            return Err(StorageError::new(path, text));
+            return Err(StorageError::other_file(path, &name.to_string_lossy()));
         }
         content.segments.sort_unstable();
         Ok(content)
@@ -439,7 +440,7 @@ impl Content {
     const fn has_data(&self) -> bool {
         let has_state =
             !self.segments.is_empty() || !self.snapshots.is_empty() || !self.stores.is_empty();
-        self.identity && has_state || self.lock && self.last_aside > 0
+        self.identity && has_state || self.lock && (has_state || self.last_aside > 0)
     }
 }
 
@@ -477,6 +478,7 @@ mod tests {
         for (names, is_accepted) in [
             (&[".gitkeep", ".notes.tmp"][..], true),
             (&["identity", "log-1", "notes.tmp"], true),
+            (&["lock", "log-1", "notes.tmp"], true),
             (&["lock", "replaced-1", "notes.tmp"], true),
             (&["identity", "lock", "notes.tmp"], false),
             (&["log-1", "notes.tmp"], false),

@@ -24,27 +24,40 @@ const KEPT: usize = 3;
 /// The copies that a data folder keeps for one occasion.
 #[derive(Clone, Debug)]
 pub struct KeptCopies {
-    data_folder: PathBuf,
+    /// The folder that contains the copies.
+    folder: PathBuf,
     prefix: &'static str,
 }
 
 impl KeptCopies {
+    /// The data before a migration.
+    #[must_use]
+    pub fn before_migrations(data_folder: &Path) -> Self {
+        Self::before_migrations_in(&data_folder.join(OPEN_FOLDER))
+    }
+
+    /// Like [`Self::before_migrations`], but the copies are directly in `folder`.
+    #[must_use]
+    pub fn before_migrations_in(folder: &Path) -> Self {
+        Self { folder: folder.into(), prefix: "backup-" }
+    }
+
     /// The data before the folder was converted to another Python or other packages.
     #[must_use]
     pub fn before_conversions(data_folder: &Path) -> Self {
-        Self { data_folder: data_folder.into(), prefix: "converted-" }
+        Self { folder: data_folder.join(OPEN_FOLDER), prefix: "converted-" }
     }
 
     /// The data before `concoord upgrade --repeat-calls`.
     #[must_use]
     pub fn before_repeated_calls(data_folder: &Path) -> Self {
-        Self { data_folder: data_folder.into(), prefix: "repeated-" }
+        Self { folder: data_folder.join(OPEN_FOLDER), prefix: "repeated-" }
     }
 
     /// The data that `concoord restore` has replaced.
     #[must_use]
     pub fn before_restores(data_folder: &Path) -> Self {
-        Self { data_folder: data_folder.into(), prefix: "before-restore-" }
+        Self { folder: data_folder.join(OPEN_FOLDER), prefix: "before-restore-" }
     }
 
     /// Saves a checkpoint as a backup, and returns the path of the backup.
@@ -70,13 +83,13 @@ impl KeptCopies {
     ///
     /// # Errors
     /// If the copy can't be written.
-    pub fn copy_folder(&self) -> Result<PathBuf, StorageError> {
+    pub fn copy_folder(&self, data_folder: &Path) -> Result<PathBuf, StorageError> {
         self.keep(|path| {
             // An interrupted copy must not look like a whole one.
             let unfinished = path.with_extension("tmp");
             drop(fs::remove_dir_all(&unfinished));
             DirBuilder::new().mode(0o700).create(&unfinished)?;
-            for copy in copy_files(&self.data_folder, &unfinished)? {
+            for copy in copy_files(data_folder, &unfinished)? {
                 copy.sync_all()?;
             }
             sync_folder(&unfinished, Kind::Snapshot)?;
@@ -84,42 +97,55 @@ impl KeptCopies {
         })
     }
 
+    /// Returns the paths of the existing copies, the newest first.
+    #[must_use]
+    pub fn list(&self) -> Vec<PathBuf> {
+        let numbers = self.numbers().unwrap_or_default();
+        numbers.into_iter().rev().map(|number| self.path_of(number)).collect()
+    }
+
     /// Deletes all copies but the last three. Call this only after the change has succeeded: otherwise
     /// failed attempts would displace the copy that the user is trying to restore.
     pub fn delete_oldest(&self) {
-        let numbers = self.numbers().unwrap_or_default();
-        for old in numbers.into_iter().rev().skip(KEPT).map(|number| self.path_of(number)) {
-            // A copy that stays does no harm, and the next change tries again.
-            drop(if old.is_dir() { fs::remove_dir_all(old) } else { fs::remove_file(old) });
-        }
+        self.list().iter().skip(KEPT).for_each(|copy| Self::delete(copy));
+    }
+
+    /// Deletes one copy. Errors are ignored, since a copy that stays does no harm.
+    pub fn delete(copy: &Path) {
+        drop(if copy.is_dir() { fs::remove_dir_all(copy) } else { fs::remove_file(copy) });
+    }
+
+    /// Returns the path for the next copy, and creates its folder if necessary.
+    ///
+    /// # Errors
+    /// If that folder can't be created or read.
+    pub fn next_path(&self) -> io::Result<PathBuf> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
+        Ok(self.path_of(self.numbers()?.last().map_or(1, |last| last.saturating_add(1))))
     }
 
     /// Lets `write` create the next copy.
     fn keep(&self, write: impl FnOnce(&Path) -> io::Result<()>) -> Result<PathBuf, StorageError> {
-        let folder = self.data_folder.join(OPEN_FOLDER);
+        let folder = &self.folder;
         let keep = || {
-            DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-            let path =
-                self.path_of(self.numbers()?.last().map_or(1, |last| last.saturating_add(1)));
+            let path = self.next_path()?;
             write(&path)?;
-            sync_folder(&folder, Kind::Snapshot)?;
-            sync_folder(&self.data_folder, Kind::Snapshot)?;
+            sync_folder(folder, Kind::Snapshot)?;
+            sync_folder(&folder.join(".."), Kind::Snapshot)?;
             Ok(path)
         };
         keep().map_err(|error: io::Error| {
-            StorageError::new(&folder, format_args!(" can't take a copy of the data: {error}"))
+            StorageError::new(folder, format_args!(" can't take a copy of the data: {error}"))
         })
     }
 
     fn path_of(&self, number: u64) -> PathBuf {
-        self.data_folder.join(OPEN_FOLDER).join(format!("{}{number}", self.prefix))
+        self.folder.join(format!("{}{number}", self.prefix))
     }
 
     /// Returns the numbers of the existing copies in ascending order.
     fn numbers(&self) -> io::Result<Vec<u64>> {
-        let names = fs::read_dir(self.data_folder.join(OPEN_FOLDER))?
-            .flatten()
-            .map(|file| file.file_name());
+        let names = fs::read_dir(&self.folder)?.flatten().map(|file| file.file_name());
         let numbers = names.filter_map(|it| it.to_str()?.strip_prefix(self.prefix)?.parse().ok());
         let mut numbers = Vec::from_iter(numbers);
         numbers.sort_unstable();

@@ -9,14 +9,23 @@ use std::path::Path;
 #[error("{message}")]
 pub struct StorageError {
     pub(super) message: String,
-    /// What is damaged or missing, if that is the reason.
-    flaw: Option<String>,
+    cause: Cause,
+}
+
+/// The causes for which a folder of `concoord.open` needs other advice than a replica.
+#[derive(Debug)]
+enum Cause {
+    /// The text says what is damaged or missing.
+    Damage(String),
+    /// The folder has no data, but a file of another program with this name.
+    OtherFile(String),
+    Other,
 }
 
 impl StorageError {
     /// `text` follows the path of the file or folder: ` is in use` or `: a file is missing`.
     pub(crate) fn new(path: &Path, text: impl Display) -> Self {
-        Self { message: format!("{}{text}", path.display()), flaw: None }
+        Self { message: format!("{}{text}", path.display()), cause: Cause::Other }
     }
 
     /// Persisted data is damaged or missing.
@@ -26,25 +35,41 @@ impl StorageError {
              {}`, and start the replica again with -b. If it has no peers, restore a backup",
             folder.display()
         );
-        Self { flaw: Some(flaw.into()), ..Self::new(folder, text) }
+        Self { cause: Cause::Damage(flaw.into()), ..Self::new(folder, text) }
+    }
+
+    /// A folder without data contains a file of another program.
+    pub(super) fn other_file(folder: &Path, name: &str) -> Self {
+        let text = format!(
+            " contains {name}, which is not a file of a replica: name a new or empty folder with \
+             --data-dir"
+        );
+        Self { cause: Cause::OtherFile(name.into()), ..Self::new(folder, text) }
     }
 
     /// Returns whether persisted data is damaged or missing.
     #[must_use]
     pub const fn is_damage(&self) -> bool {
-        self.flaw.is_some()
+        matches!(self.cause, Cause::Damage(_))
     }
 
-    /// Words the advice about damage for a folder of `concoord.open`, which has no peers.
+    /// Words the advice for a folder of `concoord.open`, which has no peers and no options.
     pub(crate) fn for_folder(self, folder: &Path) -> Self {
-        let Some(flaw) = &self.flaw else { return self };
-        let message = format!(
-            "{} is damaged: {flaw}. A copy that was made while the folder was open can be damaged, too. \
-             `concoord restore BACKUP -b {} --replace` restores a backup, and keeps the damaged files. \
-             The subfolder concoord-open may have backups",
-            folder.display(),
-            shell_word(folder)
-        );
+        let message = match &self.cause {
+            Cause::Damage(flaw) => format!(
+                "{} is damaged: {flaw}. A copy that was made while the folder was open can be damaged, \
+                 too. `concoord restore BACKUP -b {} --replace` restores a backup, and keeps the \
+                 damaged files. The subfolder concoord-open may have backups",
+                folder.display(),
+                shell_word(folder)
+            ),
+            Cause::OtherFile(name) => format!(
+                "{} has no data, and contains {name}, which is not a file of ConCoord: move that file \
+                 away, or name another folder",
+                folder.display()
+            ),
+            Cause::Other => return self,
+        };
         Self { message, ..self }
     }
 

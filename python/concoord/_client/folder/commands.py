@@ -47,7 +47,8 @@ def run_with_folder(arguments: list[str], boot: BootOption) -> int:
     if command[0] == "export" or command == ["snapshot", "save"]:
         return _read(arguments, boot, with_path)
     drops_values = command[0] == "upgrade" and "--drop-values" in arguments
-    options = [f"--backups={_path(folder) / OWN_FOLDER}"] if drops_values else []
+    needs_backup = drops_values and not any(it.startswith("--backups") for it in arguments)
+    options = [f"--backups={_path(folder) / OWN_FOLDER}"] if needs_backup else []
     return _run_beside_replica(arguments, boot, options=options)
 
 

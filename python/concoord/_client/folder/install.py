@@ -184,6 +184,7 @@ def _command_line(opening: Opening, stored: _StoredCode, classes: Sequence[str])
     # Without classes that the program does not name, the options would have no effect.
     if any(not it.startswith("concoord.") for it in _unnamed(stored, classes)):
         words += _options(stored, classes).words
+    words += ["--backups", str(opening.folder.own_path)]
     return variable + shlex.join(words)
 
 

@@ -183,7 +183,11 @@ def _no_answer(folder: Folder) -> FolderError:
 
 
 def _remove_own_files(folder: Folder) -> None:
-    for file in folder.own_path.iterdir():
+    files = list(folder.own_path.iterdir())
+    # The replica may have converted the folder before it failed. Its backup must stay.
+    if any(it.name.startswith(("converted-", "backup-")) for it in files):
+        return
+    for file in files:
         file.unlink()
     folder.own_path.rmdir()
 

@@ -20,7 +20,7 @@ _SESSION_WORDS = (b"call_when_lost", b"__concoord_lost__", b"threadingobject")
 _HARMLESS_CLASSES = tuple(
     f"concoord.object.{it}" for it in ("job", "storedjob", "schedule", "ratelimiter")
 )
-"""How the names of each folder's own classes begin.
+"""Prefixes of the names of the ready-made classes that every folder hosts.
 
 These classes keep something only for loops and waits, which refer to their session.
 """

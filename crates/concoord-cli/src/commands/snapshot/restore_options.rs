@@ -62,10 +62,16 @@ impl RestoreOptions {
             (code.has(jobs::CLASS), Bootstrap::local(address, config.local_clients.connector()));
         let is_public = watch::Sender::new(!self.pause_jobs);
         config.is_public = Some(is_public.subscribe());
+        // A folder of `concoord.open` keeps its list of revoked tokens.
+        let returned = if config.stays_alone {
+            "Erased objects are back"
+        } else {
+            "Tokens that were revoked since then work again, and erased objects are back"
+        };
         Some(Box::new(move || {
             note(format!(
                 "This is the state of {}. All later changes are undone:\n\
-                 - Tokens that were revoked since then work again, and erased objects are back.\n\
+                 - {returned}.\n\
                  - Leases that have ended since then are valid again, with their fencing tokens.\n\
                  - Timers that have fired since then fire again.",
                 utc(time_ms)

@@ -22,7 +22,7 @@ pub(super) fn run(cluster: &ClusterOptions, python: Option<PathBuf>) -> Result<(
         return Ok(());
     }
     let copies = KeptCopies::before_repeated_calls(&folder);
-    let kept = copies.copy_folder().map_err(|error| Failure::new(Exit::Storage, error))?;
+    let kept = copies.copy_folder(&folder).map_err(|error| Failure::new(Exit::Storage, error))?;
     note(format!("A copy of the folder is in {}.", shell_word(&kept)));
     replica::run_for_folder(&folder, cluster.key(), python, FolderTask::RepeatCalls)?;
     copies.delete_oldest();

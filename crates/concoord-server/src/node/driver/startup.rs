@@ -39,7 +39,7 @@ use crate::node::replica_handle::ReplicaHandle;
 use crate::node::run_error::RunError;
 use crate::node::test_clock::TestClock;
 use crate::observe::metrics::Metrics;
-use crate::storage::{StoreThread, shell_word, stored_class, was_rebuilt};
+use crate::storage::{StoreThread, shell_word, stored_class, was_rebuilt, was_replaced};
 use crate::task::Task;
 
 impl Driver {
@@ -176,7 +176,7 @@ impl Loaded {
 /// aside.
 fn refuse_emptied_folder(config: &ReplicaConfig) -> Result<(), RunError> {
     let Some(folder) = &config.data_dir else { return Ok(()) };
-    if !config.stays_alone || !was_rebuilt(folder) {
+    if !config.stays_alone || !was_replaced(folder) {
         return Ok(());
     }
     Err(RunError::Stopped(format!(

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use concoord_core::format::durable::{Content, Recovered, Snapshot};
 use concoord_core::replica::LogTail;
 use concoord_protocol::code::Code;
+use concoord_protocol::code_notes::RUN_MIGRATIONS;
 use concoord_protocol::version::Version;
 use tokio::task::spawn_blocking;
 
@@ -100,15 +101,22 @@ impl OpenedFolder<'_> {
     ) -> Result<Arc<Code>, RunError> {
         let ReplicaConfig { object, conversions, key_file, .. } = self.config;
         let refused = |error| self.refusal(&error);
+        let old_migrations = stored.sources.get(RUN_MIGRATIONS).cloned();
         let planned = Conversion::plan(stored, &object.worker, conversions.may_use_files).await;
         let running =
             planned.map_err(refused)?.run(checkpoint, FieldMatching::ByName, object, self.store);
         let converted = running.await.map_err(refused)?;
 
+        // The present files may have new migrations. Later conversions must not displace that backup.
+        let copies = if converted.code.sources.get(RUN_MIGRATIONS) == old_migrations.as_ref() {
+            KeptCopies::before_conversions(self.storage.path())
+        } else {
+            KeptCopies::before_migrations(self.storage.path())
+        };
         // A folder without a checkpoint has no objects to save.
         let mut notice = format!("converted the objects to {}", converted.target);
         if checkpoint.content != Content::Nothing {
-            let copies = KeptCopies::before_conversions(self.storage.path());
+            let copies = copies.clone();
             let (old, class, key_file) =
                 (checkpoint.clone(), object.class.clone(), key_file.clone());
             let saved = spawn_blocking(move || copies.save_backup(&old, &class, &key_file)).await;
@@ -117,7 +125,7 @@ impl OpenedFolder<'_> {
         }
         self.storage.replace_checkpoint(converted.snapshot.clone()).await?;
         *checkpoint = converted.snapshot;
-        KeptCopies::before_conversions(self.storage.path()).delete_oldest();
+        copies.delete_oldest();
         tracing::warn!("{notice}");
         Ok(converted.code)
     }
