@@ -54,6 +54,7 @@ __all__ = [
     "encode_to_store",
     "encode_within",
     "fail_clients_of_folder",
+    "has_address",
     "history_page",
     "index_key",
     "is_on_nfs",

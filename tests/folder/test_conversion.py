@@ -182,7 +182,9 @@ def test_folder_opens_after_a_file_that_its_module_reads_was_renamed(project: Pr
 
 
 def test_changed_module_without_an_outline_needs_the_last_resort(project: Project, tea) -> None:
-    lazy = SHOP.replace("self.items.append(item)", "import units; self.items.append(units.of(item))")
+    lazy = SHOP.replace(
+        "self.items.append(item)", "import units; self.items.append(units.of(item))"
+    )
     project.write("units.py", "def of(item): return item")
     project.write("shop.py", "import tea" + lazy)
     project.output(OPEN + "cart.add(1)")

@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 
 from support.folders import OPEN, SHOP, Project, Terminal
+from support.packages import kill_everything
 from support.waiting import until
 
 
@@ -57,8 +58,7 @@ def test_program_names_the_repeated_call_that_hangs(project: Project) -> None:
     notice = 'waiting for the call shop.Cart.spin of the object "ada"'
     with terminal(project, OPEN + "cart.spin()") as program:
         program.read_until(notice)
-        program.type("\x03")
-        program.process.wait()
+        kill_everything(project)
     project.write("shop.py", SHOP)
     with terminal(project, OPEN + "cart.add(1)") as program:
         program.read_until(notice)

@@ -18,6 +18,7 @@ from support.frames import WorkerProcess
 from support.waiting import until
 
 import concoord
+from concoord._base.code_notes import is_note
 
 SHOP = """
 from shop import rules
@@ -269,6 +270,10 @@ def test_patch_release_with_other_results_is_reported_as_divergence(
         until(lambda: "diverged" in capfd.readouterr().err)
 
 
+def source_files(worker: WorkerProcess) -> list[str]:
+    return [it for it in worker.loaded[3] if not is_note(it)]
+
+
 def test_sources_are_the_local_files_that_imports_can_reach(tmp_path: Path) -> None:
     make_shop(tmp_path)
     (tmp_path / "shop" / "rules.py").write_text("def later():\n    from . import lazy\n")
@@ -276,7 +281,7 @@ def test_sources_are_the_local_files_that_imports_can_reach(tmp_path: Path) -> N
         (tmp_path / "shop" / f"{name}.py").write_text("import json\n")
     with WorkerProcess(NAME, folder=tmp_path) as worker:
         names = ["__init__", "lazy", "rules", "store"]
-        assert list(worker.loaded[3]) == [f"shop/{name}.py" for name in names]
+        assert source_files(worker) == [f"shop/{name}.py" for name in names]
 
 
 def test_too_large_sources_are_refused(tmp_path: Path) -> None:
@@ -292,4 +297,4 @@ def test_folder_with_the_name_of_a_module_is_not_collected(tmp_path: Path) -> No
     (tmp_path / "helper").mkdir()
     (tmp_path / "helper" / "f.py").write_text("")
     with WorkerProcess("main.Main", folder=tmp_path) as worker:
-        assert list(worker.loaded[3]) == ["helper.py", "main.py"]
+        assert source_files(worker) == ["helper.py", "main.py"]

@@ -12,6 +12,8 @@ from concoord.testing import Cluster
 
 DICE = "version4.Dice"
 
+SECRET_BYTES, SALT_BYTES = 32, 16
+
 DRAW = "self.add(os.urandom(8).hex())"
 
 
@@ -50,8 +52,8 @@ def test_each_cluster_has_a_secret_of_its_own():
             return dice.secret()
 
     one, other = secret(), secret()
-    assert len(one) == len(other) == 32
-    assert one != other
+    assert len(one) == len(other) == SECRET_BYTES + SALT_BYTES
+    assert one[:SECRET_BYTES] != other[:SECRET_BYTES]
 
 
 def test_reads_at_two_replicas_draw_different_values():

@@ -149,7 +149,7 @@ def test_result_without_encoding_is_an_error_of_its_call(worker: WorkerProcess) 
 def test_malformed_arguments_are_refused(worker: WorkerProcess) -> None:
     message = frames.varint(1) * 2 + frames.varint(0) * 2 + bytes([frames.VERSION, 1])
     message += bytes([1, 1, 0, 0, 1, 1, 0]) + frames.text(frames.COUNTER) + frames.text("")
-    message += frames.text("increment") + frames.text(b"\xff\xff") + bytes([0, 0, 0])
+    message += frames.text("increment") + frames.text(b"\xff\xff") + bytes([0, 0, 0, 0])
     malformed = 9
     kind, [(_, outcome)], _ = worker.ask(frames.frame(message))
     assert kind == "done"

@@ -44,7 +44,8 @@ impl FolderCopy {
     /// Copies the folder at `path` in order to read its last checkpoint. Fails if the folder is open,
     /// or if that checkpoint lacks calls and the user has not asked for it.
     pub(crate) fn at_rest(path: &Path, options: FolderOptions) -> Result<Self, Failure> {
-        let word = shell_word(path);
+        // `-b` would read a relative path such as `old/data` as an address.
+        let word = shell_word(&std::path::absolute(path).unwrap_or_else(|_| path.into()));
         let needs_replica = |reason: String| {
             let message = format!("{} {reason}", path.display());
             Failure::new(Exit::NotReady, if options.if_at_rest { "" } else { &message })

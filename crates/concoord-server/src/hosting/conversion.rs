@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use concoord_core::format::durable::Snapshot;
 use concoord_protocol::code::Code;
+use concoord_protocol::fingerprint::RULE;
 
 use crate::hosting::local_code::{BackupError, OldFields, migrate_snapshot};
 use crate::hosting::next_code::{self, Installed};
@@ -191,7 +192,7 @@ fn differences(old: &Code, new: &Code) -> String {
             Some(version) if version.starts_with("sha256 ") => {
                 names.push(format!("the present {name}"));
             }
-            Some(_) if name.starts_with("class ") => {}
+            Some(_) if name.starts_with("class ") || name == RULE => {}
             Some(version) => names.push(format!("{name} {version}")),
             None => {}
         }
