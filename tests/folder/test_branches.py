@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from typing import TYPE_CHECKING
 
@@ -166,7 +167,7 @@ def test_conflict_with_a_migration_names_the_backup_from_before_it(project: Proj
 
     def restore(number: int) -> str:
         data = project.data
-        return f"`concoord restore {data}/concoord-open/backup-{number} -b {data} --replace`"
+        return f"`concoord restore {data}/concoord-open/migration-{number} -b {data} --replace`"
 
     project.write("shop.py", SHOP)
     refused = project.error(OPEN)
@@ -198,9 +199,39 @@ def test_code_that_would_lose_values_names_the_option_that_drops_them(project: P
     assert "--drop-values`" in refused
     dropped = project.follow_advice(refused, "upgrade")
     assert dropped.returncode == 0, dropped.stderr
-    assert (project.data / "concoord-open/backup-1").exists()
+    assert (project.data / "concoord-open/migration-1").exists()
     shown = project.output(OPEN + "print(cart.show(), db.get(shop.Cart, 'ada').views)")
     assert shown == "[Item(name='tea', cents=0)] 0"
 
     project.write("shop.py", branch("cents", "views").replace("cents: int = 0", "price: int"))
     assert "--drop-values" not in project.error(OPEN)
+
+
+def test_edits_that_rewrite_objects_displace_no_backup_of_a_migration(project: Project) -> None:
+    project.output(OPEN + "cart.add(1)")
+    migrated = SHOP + migration(1, "clear", "self.items = []")
+    for edit in range(4):
+        hook = f"\n    def __concoord_migrate__(self): self.items.append({edit})\n"
+        project.write("shop.py", migrated + hook)
+        project.output(OPEN)
+    project.write("shop.py", SHOP)
+    assert project.follow_advice(project.error(OPEN), "restore").returncode == 0
+    assert project.output(OPEN + "print(cart.show())") == "[1]"
+
+
+def test_branch_from_before_a_move_gets_the_options_that_move_back(project: Project) -> None:
+    values = "import collections\nItem = collections.namedtuple('Item', 'name')\n"
+    values += "Size = collections.namedtuple('Size', 'cm')\n"
+    project.write("shop.py", values + SHOP)
+    project.output(OPEN + "cart.add([shop.Item('tea'), shop.Size(3)])")
+    project.write("carts.py", values + SHOP)
+    (project.folder / "shop.py").unlink()
+    renames = "--rename=shop.Cart=carts.Cart", "--rename=shop.*=carts.*"
+    assert project.command("upgrade", "-b", "./data", *renames).returncode == 0
+
+    (project.folder / "carts.py").rename(project.folder / "shop.py")
+    error, options = project.error(OPEN), []
+    for _ in "the hosted class", "the classes of values":
+        options += re.search(r"add `(--rename [^`]+)`", error)[1].split()
+        error = project.command("upgrade", "-b", "./data", *options).stderr
+    assert project.output(OPEN + "print(cart.show())") == "[[Item(name='tea'), Size(cm=3)]]"

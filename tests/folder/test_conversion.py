@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import subprocess
 
 import pytest
@@ -12,6 +13,7 @@ from support.folders import OPEN, SHOP, Project
 from support.needs import require
 from support.packages import Tea, follow_advice, kill_after_call
 from support.paths import CONCOORD
+from support.waiting import until
 
 SHOW = OPEN + "print(cart.show())"
 
@@ -156,7 +158,7 @@ def test_conversions_displace_no_backup_from_before_a_migration(project: Project
     for version in range(3, 8):
         tea.install(f"{version}.0.0")
         assert project.output(SHOW) == "[1, 1]"
-    assert kept_copies(project) == ["backup-1", "converted-2", "converted-3", "converted-4"]
+    assert kept_copies(project) == ["converted-2", "converted-3", "converted-4", "migration-1"]
 
 
 def test_edited_module_beside_the_project_is_converted(project: Project, monkeypatch) -> None:
@@ -269,6 +271,17 @@ def test_calls_after_a_kill_are_repeated_only_on_request(project: Project, tea: 
     assert project.output(of_copy) == str([1] * count)
 
 
+def test_sigterm_to_all_processes_leaves_the_folder_at_rest(project: Project, tea: Tea) -> None:
+    with project.running(OPEN) as program:
+        assert program.ask("cart.add(1)") == "1"
+        # The replica gets its signal first, and a second one when the program has ended.
+        for process in sorted(project.processes(), reverse=True):
+            os.kill(process, signal.SIGTERM)
+        until(lambda: not project.processes())
+    tea.install("2.0.0")
+    assert project.output(SHOW) == "[1]"
+
+
 def test_calls_of_a_folder_without_any_checkpoint_are_repeated(project: Project, tea: Tea) -> None:
     count = int(kill_after_call(project, OPEN, "cart.add(1)"))
     tea.install("2.0.0")
@@ -325,5 +338,5 @@ def test_point_of_an_archive_is_converted(project: Project, tea: Tea, tmp_path_f
     tea.install("2.0.0")
     restored = project.command("restore", bank.url, "--at", at, "-b", "./data", "--trust")
     assert "converted the objects of the backup to tea 2.0.0" in restored.stderr
-    shown = project.command("objects", "show", "Account", "ada", "--state", "-b", "./data")
-    assert json.loads(shown.stdout)["balance"] == 105
+    lines = map(json.loads, project.command("export", "-b", "./data").stdout.splitlines())
+    assert [it["state"]["balance"] for it in lines if it.get("name") == "ada"] == [105]

@@ -75,6 +75,10 @@ def main() -> None:
     _restart_deterministic()
     # Ctrl-C also reaches the replica, which ends its worker once it has left the cluster.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
+    # systemd sends SIGTERM to all processes of a service. The replica of a folder, whose launcher
+    # sets this variable, then still needs its worker for the last checkpoint.
+    if "CONCOORD_CONSOLE" in os.environ:
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
     # A crash writes the Python stack to the log. So does this signal, which ends a hung worker.
     faulthandler.enable(all_threads=False)
     faulthandler.register(signal.SIGUSR1, all_threads=False, chain=True)

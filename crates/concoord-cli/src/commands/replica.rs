@@ -5,6 +5,7 @@ mod class_spelling;
 mod folder_choice;
 mod heap_trimming;
 mod ready_notice;
+mod stop_signals;
 
 use std::cell::Cell;
 use std::ffi::OsString;
@@ -30,7 +31,6 @@ use concoord_server::observe::logging;
 use concoord_server::storage::{folder_watch, stored_class};
 use rustix::process::{Pid, Signal, getppid};
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
 use tokio::time::sleep;
@@ -40,6 +40,7 @@ pub(crate) use self::class_spelling::check_spelling;
 use self::folder_choice::{default_folder, refuse_format1};
 use self::heap_trimming::trim_regularly;
 use self::ready_notice::report_serving;
+use self::stop_signals::StopSignals;
 use crate::commands::logger;
 use crate::commands::quota::warn_of_tiny_quotas;
 use crate::commands::snapshot::restore_options::{LastStep, RestoreOptions};
@@ -464,7 +465,7 @@ fn listen_for_metrics(address: SocketAddr) -> Result<TcpListener, Failure> {
     Ok(listener)
 }
 
-/// Runs the replica until a signal. A second signal ends the process at once. `may_create`: without
+/// Runs the replica until a signal. `may_create`: without
 /// `-b`, this replica would create a cluster. `no_serve`: it ends instead of serving.
 /// `drain` runs between the signal and the stop.
 async fn serve(
@@ -478,14 +479,7 @@ async fn serve(
 ) -> Result<(), Failure> {
     let (address, is_restoring) = (config.advertise.clone(), last_step.is_some());
     let advice_if_interrupted = advice_if_interrupted(&config);
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(Failure::failed)?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(Failure::failed)?;
-    let mut signalled = async move || {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    };
+    let mut signals = StopSignals::listen(config.stays_alone).map_err(Failure::failed)?;
     let (started, is_witness, outcome) = (Notify::new(), config.object.witness, Cell::new(None));
     let finishing = async {
         started.notified().await;
@@ -502,15 +496,11 @@ async fn serve(
     let lone_folder = if config.stays_alone { config.data_dir.clone() } else { None };
     let stop = async {
         tokio::select! {
-            () = signalled() => {}
+            () = signals.first() => {}
             () = finishing => return,
         }
         is_stopping.set(true);
-        spawn_local(async move {
-            signalled().await;
-            // 128 plus SIGINT, as shells return it.
-            std::process::exit(130);
-        });
+        spawn_local(signals.exit_at_next());
         drain.await;
     };
     let is_serving = Cell::new(false);

@@ -453,7 +453,8 @@ fn look_ahead(
         && !options.rehearse
         && may_migrate(client, options, old, first)?
     {
-        backups::save(folder, &options.cluster, options.report())?;
+        let is_irreversible = options.drop_values || has_new_migration(old, &first.code);
+        backups::save(folder, is_irreversible, &options.cluster, options.report())?;
     }
     Ok(None)
 }
@@ -474,11 +475,14 @@ fn may_migrate(
             Report::dropping_fits();
         }
     })?;
-    let has_new_migration =
-        request.code.sources.get(RUN_MIGRATIONS) != old.sources.get(RUN_MIGRATIONS);
+    let has_new_migration = has_new_migration(old, &request.code);
     let is_migrated =
         |class: &ClassProgress| class.total > 0 || has_new_migration && class.reason.is_some();
     Ok(status.is_none_or(|status| status.classes.values().any(is_migrated)))
+}
+
+fn has_new_migration(old: &Code, new: &Code) -> bool {
+    new.sources.get(RUN_MIGRATIONS) != old.sources.get(RUN_MIGRATIONS)
 }
 
 /// Returns whether a rehearsal succeeds with `--drop-values`.

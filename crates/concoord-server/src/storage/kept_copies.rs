@@ -30,16 +30,16 @@ pub struct KeptCopies {
 }
 
 impl KeptCopies {
-    /// The data before a migration.
+    /// The data before any upgrade that has rewritten objects. `folder` is usually [`OPEN_FOLDER`].
     #[must_use]
-    pub fn before_migrations(data_folder: &Path) -> Self {
-        Self::before_migrations_in(&data_folder.join(OPEN_FOLDER))
+    pub fn before_upgrades_in(folder: &Path) -> Self {
+        Self { folder: folder.into(), prefix: "backup-" }
     }
 
-    /// Like [`Self::before_migrations`], but the copies are directly in `folder`.
+    /// The data before a numbered migration or a drop of values. `folder` is usually [`OPEN_FOLDER`].
     #[must_use]
     pub fn before_migrations_in(folder: &Path) -> Self {
-        Self { folder: folder.into(), prefix: "backup-" }
+        Self { folder: folder.into(), prefix: "migration-" }
     }
 
     /// The data before the folder was converted to another Python or other packages.
@@ -94,6 +94,20 @@ impl KeptCopies {
             }
             sync_folder(&unfinished, Kind::Snapshot)?;
             fs::rename(&unfinished, path)
+        })
+    }
+
+    /// Also keeps a backup of another occasion, as a hard link if possible. Returns the new path.
+    ///
+    /// # Errors
+    /// If the backup can neither be linked nor copied.
+    pub fn link(&self, backup: &Path) -> Result<PathBuf, StorageError> {
+        self.keep(|path| {
+            fs::hard_link(backup, path).or_else(|_| {
+                let copy =
+                    |mut file: &File| io::copy(&mut File::open(backup)?, &mut file).map(drop);
+                write_whole(path, Kind::Snapshot, copy)
+            })
         })
     }
 

@@ -185,7 +185,7 @@ def _no_answer(folder: Folder) -> FolderError:
 def _remove_own_files(folder: Folder) -> None:
     files = list(folder.own_path.iterdir())
     # The replica may have converted the folder before it failed. Its backup must stay.
-    if any(it.name.startswith(("converted-", "backup-")) for it in files):
+    if any(it.name.startswith(("converted-", "migration-")) for it in files):
         return
     for file in files:
         file.unlink()

@@ -47,12 +47,7 @@ class Renames(NamedTuple):
         names = {old: added.get(new, new) for old, new in self.kept.items()} | added
         # Drop a rename if the class has returned to that former name.
         names = {old: new for old, new in sorted(names.items()) if old != new}
-        for old, new in names.items():
-            if _class_named(old) is not None:
-                raise LoadError(
-                    f"{old} can't be renamed: the new code still has that class beside {new}. "
-                    f"Delete it, or else give the former name up with --remove {old}"
-                )
+        _refuse_names_in_use(names)
         if names:
             sources[FILE] = "".join(f"# {old}={new}\n" for old, new in names.items()).encode()
 
@@ -65,6 +60,22 @@ def install(sources: dict[str, bytes]) -> None:
     lines = sources.get(FILE, b"").decode().splitlines()
     names = dict(line.removeprefix("# ").split("=", 1) for line in lines)
     former_names.install({old: cls for old, new in names.items() if (cls := _class_named(new))})
+
+
+def _refuse_names_in_use(names: dict[str, str]) -> None:
+    """Raise `LoadError` if the code has a class under one of these former names."""
+    in_use = {old: new for old, new in names.items() if _class_named(old) is not None}
+    if returned := {old: new for old, new in in_use.items() if _class_named(new) is None}:
+        options = " ".join(f"--rename {new}={old}" for old, new in returned.items())
+        raise LoadError(
+            f"the code has {', '.join(returned)} again, although an earlier upgrade has renamed "
+            f"these classes. If they have got their former names back, add `{options}`"
+        )
+    for old, new in in_use.items():
+        raise LoadError(
+            f"{old} can't be renamed: the new code still has that class beside {new}. "
+            f"Delete it, or else give the former name up with --remove {old}"
+        )
 
 
 def _expanded(old: str, new: str, hosted: Container[type]) -> dict[str, str]:

@@ -13,7 +13,7 @@ use super::report::Report;
 use crate::backup::backup_io::BackupOutput;
 use crate::backup::transfer::not_written;
 use crate::commands::snapshot::write_backup;
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::options::cluster::ClusterOptions;
 
 /// The download of the backup fails if the replica sends nothing for this long.
@@ -26,23 +26,39 @@ pub(super) struct Saved {
     pub(super) code: Arc<Code>,
 }
 
-/// Returns the readable backups in `folder`, the newest first.
+/// Returns the readable backups in `folder`: first those from before numbered migrations, and within
+/// each kind the newest first.
 pub(super) fn list(folder: &Path, key_file: &Path) -> Vec<Saved> {
     let read = |file: PathBuf| {
         let backup = BackupFile::read(File::open(&file).ok()?, key_file).ok()?;
         let summary = backup.snapshot.summary().ok()?;
         Some(Saved { file, time_ms: summary.time_ms, code: summary.code })
     };
-    KeptCopies::before_migrations_in(folder).list().into_iter().filter_map(read).collect()
+    let kinds = [KeptCopies::before_migrations_in(folder), KeptCopies::before_upgrades_in(folder)];
+    kinds.iter().flat_map(KeptCopies::list).filter_map(read).collect()
 }
 
 /// Saves a backup of the cluster in `folder`, and deletes the oldest backups there.
-pub(super) fn save(folder: &Path, cluster: &ClusterOptions, report: Report) -> Result<(), Failure> {
-    let copies = KeptCopies::before_migrations_in(folder);
-    let file = copies.next_path().map_err(|error| not_written(folder, &error))?;
+///
+/// For some classes of values, each edit rewrites the objects, and so saves a backup. A backup from
+/// before an irreversible upgrade, which runs a numbered migration or drops values, therefore gets a
+/// second name that such edits don't displace.
+pub(super) fn save(
+    folder: &Path,
+    is_irreversible: bool,
+    cluster: &ClusterOptions,
+    report: Report,
+) -> Result<(), Failure> {
+    let backups = KeptCopies::before_upgrades_in(folder);
+    let mut file = backups.next_path().map_err(|error| not_written(folder, &error))?;
     let output = BackupOutput::open(&file).map_err(|error| not_written(&file, &error))?;
     write_backup(output, &file, cluster, SILENCE_MAX)?;
+    if is_irreversible {
+        let migrations = KeptCopies::before_migrations_in(folder);
+        file = migrations.link(&file).map_err(|error| Failure::new(Exit::Storage, error))?;
+        migrations.delete_oldest();
+    }
+    backups.delete_oldest();
     report.backup(&file);
-    copies.delete_oldest();
     Ok(())
 }

@@ -20,7 +20,7 @@ use crate::hosting::worker::{LoadError, Worker};
 use crate::node::config::{FieldMatching, ReplicaConfig};
 use crate::node::inbox::Inbox;
 use crate::node::run_error::RunError;
-use crate::storage::{KeptCopies, SharedStore, Storage, shell_word};
+use crate::storage::{KeptCopies, OPEN_FOLDER, SharedStore, Storage, shell_word};
 
 /// The parts of a starting replica that a conversion needs.
 pub(super) struct OpenedFolder<'a> {
@@ -111,7 +111,7 @@ impl OpenedFolder<'_> {
         let copies = if converted.code.sources.get(RUN_MIGRATIONS) == old_migrations.as_ref() {
             KeptCopies::before_conversions(self.storage.path())
         } else {
-            KeptCopies::before_migrations(self.storage.path())
+            KeptCopies::before_migrations_in(&self.storage.path().join(OPEN_FOLDER))
         };
         // A folder without a checkpoint has no objects to save.
         let mut notice = format!("converted the objects to {}", converted.target);
