@@ -339,4 +339,5 @@ def test_point_of_an_archive_is_converted(project: Project, tea: Tea, tmp_path_f
     restored = project.command("restore", bank.url, "--at", at, "-b", "./data", "--trust")
     assert "converted the objects of the backup to tea 2.0.0" in restored.stderr
     lines = map(json.loads, project.command("export", "-b", "./data").stdout.splitlines())
-    assert [it["state"]["balance"] for it in lines if it.get("name") == "ada"] == [105]
+    (account,) = (it for it in lines if it.get("name") == "ada" and "state" in it)
+    assert account["state"]["balance"] == 105

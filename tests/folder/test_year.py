@@ -65,6 +65,9 @@ class Coupon:
 
 NAMES = ["ada", "bob", "eve"]
 
+KEPT_BACKUPS = 3
+"""A folder keeps the backups from before this many migrations."""
+
 State = dict[str, list[object]]
 
 
@@ -79,6 +82,8 @@ class Year:
         self.edit = 0
         self.migrations = 0
         """How many migrations the present branch has."""
+        self.most_migrations = 0
+        """The most migrations that the folder has ever had."""
         self.has_coupons = False
 
         self.state: State = {}
@@ -181,6 +186,9 @@ class Year:
         followed = []
         while (done := self.project.python("-c", OPEN + "print(state())")).returncode:
             error = done.stderr.rpartition("FolderError: ")[2]
+            if "with an empty body" in error and "`concoord restore" not in error:
+                self.keep_lost_migrations()
+                continue
             command = advised_command(error)[0]
             assert command not in followed, error
             followed.append(command)
@@ -193,6 +201,14 @@ class Year:
                 self.unanswered = None
         return ast.literal_eval(done.stdout)
 
+    def keep_lost_migrations(self) -> None:
+        """Follow the advice for a migration that is too old to have a backup."""
+        print("  follows the advice to keep the migration")
+        assert self.migrations < self.most_migrations - KEPT_BACKUPS
+        assert self.migrations < len(self.before_migrations)
+        self.migrations = len(self.before_migrations)
+        self.save_files()
+
     def check(self, found: State) -> None:
         if self.unanswered:
             name, number = self.unanswered
@@ -203,6 +219,7 @@ class Year:
             self.before_migrations.append(self.state)
             mark = f"migration {len(self.before_migrations)}"
             self.state = {name: [*entries, mark] for name, entries in self.state.items()}
+        self.most_migrations = max(self.most_migrations, self.migrations)
         assert found == self.state
 
 

@@ -55,14 +55,14 @@ use concoord_store::Store;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 pub use self::backup_file::{BackupFile, BackupFileError, BackupInput, BackupTables};
-pub use self::data_folder::{Aside, OPEN_FOLDER, is_unlocked};
+pub use self::data_folder::{Aside, OPEN_FOLDER, create_folder, is_unlocked};
 use self::data_folder::{CRASH_RECORD, DataFolder};
 pub(crate) use self::data_folder::{Unlocked, delete_history, was_rebuilt, was_replaced};
 use self::discard::delete_discarded;
 pub(crate) use self::file_io::free_bytes;
 pub use self::identity_file::FolderOwner;
 use self::identity_file::Identity;
-pub use self::kept_copies::{KeptCopies, WrittenBackup, write_backup};
+pub use self::kept_copies::{KeptBackup, KeptCopies, WrittenBackup, write_backup};
 pub(crate) use self::log_size::LogSize;
 use self::log_writer::LogWriter;
 pub use self::messages::StorageEvent;

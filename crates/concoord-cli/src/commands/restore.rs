@@ -4,13 +4,14 @@
 //! present data, and switches in one transaction. So after a crash the folder has the old state or the
 //! new one.
 
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::DirBuilderExt;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use concoord_server::node::config::{Backup, FieldMatching};
 use concoord_server::storage::closed_folder::ClosedFolder;
-use concoord_server::storage::{BackupFile, KeptCopies, shell_word, stored_class};
+use concoord_server::storage::{
+    BackupFile, KeptCopies, create_folder, is_unlocked, shell_word, stored_class,
+};
 
 use crate::backup::folder_source::{FolderCopy, FolderOptions, require_closed};
 use crate::backup::source::{AtOption, Source};
@@ -89,13 +90,14 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     if restored.is_err() && is_new && stored_class(&folder).is_none() {
         drop(fs::remove_dir_all(&folder));
     }
-    if let Some(kept) = kept {
-        // A copy of data that is still there would only displace the copies of earlier restores.
-        if restored.is_err() && Target::of(&closed).is_ok_and(|it| it.last_index() == last_index) {
-            KeptCopies::delete(&kept);
-        } else {
-            note(format!("The data before the restore is in {}.", shell_word(&kept)));
-        }
+    // A copy of data that is still there would only displace the copies of earlier restores.
+    if let Some(kept) = kept
+        && restored.is_err()
+        && is_unlocked(&folder)
+        && Target::of(&closed).is_ok_and(|it| it.last_index() == last_index)
+    {
+        KeptCopies::delete(&kept);
+        note("The folder is unchanged, so that copy was deleted again.");
     }
     restored?;
     KeptCopies::before_restores(&folder).delete_oldest();
@@ -107,7 +109,7 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
 /// folder was missing.
 fn create_if_missing(folder: &Path) -> Result<bool, Failure> {
     let is_missing = !folder.exists();
-    DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(|error| {
+    create_folder(folder).map_err(|error| {
         Failure::new(Exit::Storage, format!("{} can't be created: {error}", folder.display()))
     })?;
     Ok(is_missing)
@@ -160,6 +162,8 @@ impl Target {
         } else {
             copies.copy_folder(folder)
         };
-        kept.map(Some).map_err(|error| Failure::new(Exit::Storage, error))
+        let kept = kept.map_err(|error| Failure::new(Exit::Storage, error))?;
+        note(format!("The data before the restore is in {}.", shell_word(&kept)));
+        Ok(Some(kept))
     }
 }

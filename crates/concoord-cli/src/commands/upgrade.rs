@@ -90,8 +90,8 @@ pub(crate) struct Options {
     #[arg(long, conflicts_with = "dry_run")]
     rehearse: bool,
 
-    /// Before a migration, save a backup in this folder, which keeps the last three
-    #[arg(long, value_name = "FOLDER")]
+    /// Before a migration, save a backup in this folder; for `concoord dev` and `concoord.open`
+    #[arg(long, hide = true)]
     backups: Option<PathBuf>,
 
     /// Return to the code before the last upgrade

@@ -368,7 +368,10 @@ impl DataFolder {
 }
 
 /// Creates the folder and its parents if they don't exist, and persists them.
-fn create_folder(path: &Path) -> io::Result<()> {
+///
+/// # Errors
+/// If a folder can't be created or persisted.
+pub fn create_folder(path: &Path) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }
@@ -440,7 +443,7 @@ impl Content {
     const fn has_data(&self) -> bool {
         let has_state =
             !self.segments.is_empty() || !self.snapshots.is_empty() || !self.stores.is_empty();
-        self.identity && has_state || self.lock && (has_state || self.last_aside > 0)
+        self.identity && has_state || self.lock && (!self.stores.is_empty() || self.last_aside > 0)
     }
 }
 
@@ -478,7 +481,8 @@ mod tests {
         for (names, is_accepted) in [
             (&[".gitkeep", ".notes.tmp"][..], true),
             (&["identity", "log-1", "notes.tmp"], true),
-            (&["lock", "log-1", "notes.tmp"], true),
+            (&["lock", "store-0123456789abcdef", "notes.tmp"], true),
+            (&["lock", "log-1", "notes.tmp"], false),
             (&["lock", "replaced-1", "notes.tmp"], true),
             (&["identity", "lock", "notes.tmp"], false),
             (&["log-1", "notes.tmp"], false),

@@ -7,12 +7,16 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use concoord_auth::{KeyStore, Signed};
 use concoord_core::format::durable::Snapshot;
 use concoord_core::format::snapshot_file;
+use concoord_protocol::code::Code;
+use concoord_protocol::code_notes::RUN_MIGRATIONS;
 use concoord_protocol::message::SnapshotMetadata;
 
+use super::backup_file::BackupFile;
 use super::data_folder::{CRASH_RECORD, DataFolder, OPEN_FOLDER, PARTIAL};
 use super::file_io::{Kind, sync_folder, write_whole};
 use super::identity_file::IDENTITY;
@@ -29,6 +33,17 @@ pub struct KeptCopies {
     prefix: &'static str,
 }
 
+/// One of the backups that a folder keeps.
+#[derive(Debug)]
+pub struct KeptBackup {
+    /// The path of the backup.
+    pub file: PathBuf,
+    /// The time of its state, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The code that its state has.
+    pub code: Arc<Code>,
+}
+
 impl KeptCopies {
     /// The data before any upgrade that has rewritten objects. `folder` is usually [`OPEN_FOLDER`].
     #[must_use]
@@ -42,10 +57,11 @@ impl KeptCopies {
         Self { folder: folder.into(), prefix: "migration-" }
     }
 
-    /// The data before the folder was converted to another Python or other packages.
+    /// The data before a conversion to another Python or other packages. `folder` is usually
+    /// [`OPEN_FOLDER`].
     #[must_use]
-    pub fn before_conversions(data_folder: &Path) -> Self {
-        Self { folder: data_folder.join(OPEN_FOLDER), prefix: "converted-" }
+    pub fn before_conversions_in(folder: &Path) -> Self {
+        Self { folder: folder.into(), prefix: "converted-" }
     }
 
     /// The data before `concoord upgrade --repeat-calls`.
@@ -111,9 +127,19 @@ impl KeptCopies {
         })
     }
 
-    /// Returns the paths of the existing copies, the newest first.
+    /// Returns the readable backups, the newest first.
     #[must_use]
-    pub fn list(&self) -> Vec<PathBuf> {
+    pub fn read(&self, key_file: &Path) -> Vec<KeptBackup> {
+        let read = |file: PathBuf| {
+            let backup = BackupFile::read(File::open(&file).ok()?, key_file).ok()?;
+            let summary = backup.snapshot.summary().ok()?;
+            Some(KeptBackup { file, time_ms: summary.time_ms, code: summary.code })
+        };
+        self.list().into_iter().filter_map(read).collect()
+    }
+
+    /// Returns the paths of the existing copies, the newest first.
+    fn list(&self) -> Vec<PathBuf> {
         let numbers = self.numbers().unwrap_or_default();
         numbers.into_iter().rev().map(|number| self.path_of(number)).collect()
     }
@@ -122,6 +148,19 @@ impl KeptCopies {
     /// failed attempts would displace the copy that the user is trying to restore.
     pub fn delete_oldest(&self) {
         self.list().iter().skip(KEPT).for_each(|copy| Self::delete(copy));
+    }
+
+    /// Deletes each backup after the same migrations as a newer one. So a migration that is interrupted,
+    /// or that runs again after a restore, displaces no backup from before another migration.
+    pub fn delete_superseded(&self, key_file: &Path) {
+        let mut seen = Vec::new();
+        for backup in self.read(key_file) {
+            let run = backup.code.sources.get(RUN_MIGRATIONS).cloned();
+            if seen.contains(&run) {
+                Self::delete(&backup.file);
+            }
+            seen.push(run);
+        }
     }
 
     /// Deletes one copy. Errors are ignored, since a copy that stays does no harm.

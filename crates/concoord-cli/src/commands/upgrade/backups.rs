@@ -1,13 +1,11 @@
 //! Saves a backup before an upgrade migrates the objects, as `concoord.open` and `concoord dev`
 //! request. Also finds such a backup again.
 
-use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::cmp::Reverse;
+use std::path::Path;
 use std::time::Duration;
 
-use concoord_protocol::code::Code;
-use concoord_server::storage::{BackupFile, KeptCopies};
+use concoord_server::storage::{KeptBackup, KeptCopies};
 
 use super::report::Report;
 use crate::backup::backup_io::BackupOutput;
@@ -19,23 +17,17 @@ use crate::options::cluster::ClusterOptions;
 /// The download of the backup fails if the replica sends nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// A backup in the folder.
-pub(super) struct Saved {
-    pub(super) file: PathBuf,
-    pub(super) time_ms: u64,
-    pub(super) code: Arc<Code>,
-}
-
-/// Returns the readable backups in `folder`: first those from before numbered migrations, and within
-/// each kind the newest first.
-pub(super) fn list(folder: &Path, key_file: &Path) -> Vec<Saved> {
-    let read = |file: PathBuf| {
-        let backup = BackupFile::read(File::open(&file).ok()?, key_file).ok()?;
-        let summary = backup.snapshot.summary().ok()?;
-        Some(Saved { file, time_ms: summary.time_ms, code: summary.code })
-    };
-    let kinds = [KeptCopies::before_migrations_in(folder), KeptCopies::before_upgrades_in(folder)];
-    kinds.iter().flat_map(KeptCopies::list).filter_map(read).collect()
+/// Returns the readable backups in `folder`, the newest first.
+pub(super) fn list(folder: &Path, key_file: &Path) -> Vec<KeptBackup> {
+    // Of the two names of one backup, the one that stays longer comes first.
+    let kinds = [
+        KeptCopies::before_migrations_in(folder),
+        KeptCopies::before_upgrades_in(folder),
+        KeptCopies::before_conversions_in(folder),
+    ];
+    let mut all = Vec::from_iter(kinds.iter().flat_map(|copies| copies.read(key_file)));
+    all.sort_by_key(|backup| Reverse(backup.time_ms));
+    all
 }
 
 /// Saves a backup of the cluster in `folder`, and deletes the oldest backups there.
@@ -56,6 +48,7 @@ pub(super) fn save(
     if is_irreversible {
         let migrations = KeptCopies::before_migrations_in(folder);
         file = migrations.link(&file).map_err(|error| Failure::new(Exit::Storage, error))?;
+        migrations.delete_superseded(&cluster.credentials()?.path());
         migrations.delete_oldest();
     }
     backups.delete_oldest();

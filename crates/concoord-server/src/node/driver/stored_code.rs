@@ -108,10 +108,12 @@ impl OpenedFolder<'_> {
         let converted = running.await.map_err(refused)?;
 
         // The present files may have new migrations. Later conversions must not displace that backup.
-        let copies = if converted.code.sources.get(RUN_MIGRATIONS) == old_migrations.as_ref() {
-            KeptCopies::before_conversions(self.storage.path())
+        let has_migrated = converted.code.sources.get(RUN_MIGRATIONS) != old_migrations.as_ref();
+        let own_folder = self.storage.path().join(OPEN_FOLDER);
+        let copies = if has_migrated {
+            KeptCopies::before_migrations_in(&own_folder)
         } else {
-            KeptCopies::before_migrations_in(&self.storage.path().join(OPEN_FOLDER))
+            KeptCopies::before_conversions_in(&own_folder)
         };
         // A folder without a checkpoint has no objects to save.
         let mut notice = format!("converted the objects to {}", converted.target);
@@ -125,6 +127,9 @@ impl OpenedFolder<'_> {
         }
         self.storage.replace_checkpoint(converted.snapshot.clone()).await?;
         *checkpoint = converted.snapshot;
+        if has_migrated {
+            copies.delete_superseded(key_file);
+        }
         copies.delete_oldest();
         tracing::warn!("{notice}");
         Ok(converted.code)
