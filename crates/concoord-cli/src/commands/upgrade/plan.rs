@@ -180,12 +180,12 @@ impl Plan {
                 self.added.extend((!is_class).then(|| name.into()));
             }
         } else if !is_class {
-            Self::check_not_former(name, cluster).map_err(|Failure { message, .. }| {
-                let present = &cluster.names.renamed[name];
-                refused(format!(
-                    "{message}. If {present} has got this name back, add `--rename {present}={name}` instead"
-                ))
-            })?;
+            if let Some(class) = cluster.names.renamed.get(name) {
+                let error = UpgradeError::FormerName { name: name.into(), class: class.clone() };
+                return Err(refused(format!(
+                    "{error}. If {class} has got this name back, add `--rename {class}={name}` instead"
+                )));
+            }
             check_spelling(name).map_err(|failure| refused(failure.message))?;
             // The worker explains a name that is a path, or has a colon.
             if !name.contains(['.', ':', '/']) {
