@@ -50,6 +50,7 @@ if TYPE_CHECKING:
         text,
     )
     from concoord._client.session import Session
+    from concoord._client.session_batch import Batch
     from concoord._client.transaction import Transaction
     from concoord._host.runtime.callers import Caller
     from concoord._host.runtime.functions import (
@@ -70,6 +71,7 @@ if TYPE_CHECKING:
 __all__ = [
     "AsyncEvents",
     "AsyncProxy",
+    "Batch",
     "BatchProxy",
     "Caller",
     "Duration",

@@ -37,6 +37,7 @@ __all__ = [
     "Running",
     "SentCalls",
     "StoredItems",
+    "UnsentCalls",
     "Worker",
     "__version__",
     "basic_size",
@@ -229,6 +230,19 @@ class Gather:
         """Return a file descriptor that is readable while there are results."""
     def take(self) -> list[tuple[int, bool, Any]]:
         """Remove and return the results: number of the call, whether it raised, and the value."""
+
+@final
+class UnsentCalls:
+    """The encoded calls of a batch, which wait to be sent together."""
+
+    def __new__(cls, session: Client, task: int | None, /) -> UnsentCalls:
+        """Start without calls. `task` is the number of the asyncio task that makes them, if any."""
+    def add(
+        self, client: Client, method: str, args: tuple[Any, ...], kwargs: dict[str, Any] | None, /
+    ) -> int:
+        """Encode a call of the client's object, and return the bytes of its arguments."""
+    def send(self) -> SentCalls:
+        """Send the calls with one write, and start again without calls."""
 
 @final
 class SentCalls:

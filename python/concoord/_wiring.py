@@ -63,6 +63,7 @@ _NAMES_FOR_CLIENTS = {
         "text",
     ),
     "concoord._client.session": ("Session",),
+    "concoord._client.session_batch": ("Batch",),
     "concoord._client.transaction": ("Transaction",),
 }
 

@@ -145,7 +145,7 @@ class ConflictError(ConcoordError):
 
 
 class TransactionError(ConcoordError, RuntimeError):
-    """A call can't be part of the transaction, or a result was used before the block ended."""
+    """A call can't be part of the transaction or batch, or its result was used too early."""
 
 
 class LockLost(ConcoordError):  # noqa: N818 - an event rather than an error

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import importlib
 import os
 import re
 import socket
 import subprocess
 import sys
 import textwrap
-import types
 from datetime import datetime, timezone
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -21,7 +21,8 @@ from support.pages import blocks
 from support.paths import CONCOORD
 from support.waiting import until
 
-from concoord.testing import Cluster
+from concoord.exception import DuplicateError
+from concoord.testing import Cluster, LocalObjects
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -90,19 +91,20 @@ def test_guide_to_data_loads_queries_and_migrates_it() -> None:
 
 def test_csv_loader_loads_each_row_or_reports_it(capsys: pytest.CaptureFixture[str]) -> None:
     (loader,) = (it for it in blocks(DATA, "python") if "import csv" in it)
+    sales = vars(importlib.import_module("sales"))
 
     def loaded(content: bytes) -> dict[str, str]:
         Path("customers.csv").write_bytes(content)
-        created: dict[str, str] = {}
-        create = types.SimpleNamespace(create=created.setdefault)
-        db = types.SimpleNamespace(get=lambda _, name: name)
-        exec(loader, {"concoord": create, "db": db, "Customer": None, "DuplicateError": KeyError})
-        return created
+        db = LocalObjects(sales["Customer"], sales["Order"])
+        exec(loader, {**sales, "db": db, "DuplicateError": DuplicateError})
+        return {name: db.get(sales["Customer"], name).email for name in db.names(sales["Customer"])}
 
     saved = "\ufeffID, Email\r\n zoë , z@x \r\nzoë,again@x\r\nc2,\r\nc3,a@x,more\r\n\r\n,\r\n"
     assert loaded(saved.encode() + b"c4,\xe9@x") == {"zoë": "z@x"}
     assert re.findall(r"line (\d) is skipped", capsys.readouterr().out) == ["3", "4", "5", "8"]
     assert loaded(b"email;note;id\na@x;b, c;c2\n") == {"c2": "a@x"}
+    assert loaded(b"id,email\nc2,a@x\nc3,A@x\nc4,b@x\n") == {"c2": "a@x", "c4": "b@x"}
+    assert capsys.readouterr().out == "c3 has the address of another one\n"
     with pytest.raises(SystemExit, match="number"):
         loaded(b"number,email\nc2,a@x\n")
 

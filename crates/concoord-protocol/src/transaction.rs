@@ -70,7 +70,11 @@ pub fn check_call(count: usize, class: &str, method: &str) -> Result<(), Flaw> {
     check_method(method)
 }
 
-fn check_method(method: &str) -> Result<(), Flaw> {
+/// Checks that a method may be part of a transaction or a batch.
+///
+/// # Errors
+/// If the method is private, or an operation that does not concern the state of one object.
+pub fn check_method(method: &str) -> Result<(), Flaw> {
     let is_allowed = is_callable(method)
         || Facet::of(method).is_some()
         || matches!(Operation::of(method), Some(Operation::Create | Operation::Remove));

@@ -12,6 +12,7 @@ pub(crate) mod loop_calls;
 pub(crate) mod native_method;
 pub(crate) mod sent_calls;
 mod transaction;
+pub(crate) mod unsent_calls;
 mod warnings;
 
 use std::collections::BTreeMap;

@@ -43,6 +43,8 @@ mod _concoord {
     #[pymodule_export]
     use super::client::sent_calls::SentCalls;
     #[pymodule_export]
+    use super::client::unsent_calls::UnsentCalls;
+    #[pymodule_export]
     use super::compat::compat_release;
     #[pymodule_export]
     use super::format1::convert_old_object;

@@ -1,4 +1,4 @@
-"""The block of a transaction: collects calls, and reports how they have ended.
+"""The `with` block of a transaction or a batch, which collects the calls that are made in it.
 
 The open block is in a context variable, so each thread, green thread and task has its own. Every
 call of a proxy looks there first. It either joins the block or raises: none runs outside by
@@ -13,7 +13,7 @@ import contextvars
 import os
 import sys
 import threading
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
 
 from concoord._base.interface import CREATE
 from concoord._base.old_names import keep_old_name
@@ -24,42 +24,43 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
-OTHER_SESSION = (
-    "this proxy has another session than the transaction, or is closed: create it with `session=`, "
-    "or call it outside of the block"
-)
-
 _block: contextvars.ContextVar[Block | None] = contextvars.ContextVar("transaction", default=None)
 
 inherited_block = _block.get
-"""Returns the transaction block of the current context, even if that block has ended.
+"""Returns the block of the current context, even if that block has ended.
 
 The Rust extension calls this function.
 """
 
-# A forked child leaves the open transaction. Otherwise it would lose the calls that it adds, or
+# A forked child leaves the open block. Otherwise it would lose the calls that it adds, or
 # send its parent's calls a second time.
 os.register_at_fork(after_in_child=lambda: _block.set(None))
 
 
 def open_block() -> Block | None:
-    """Return the transaction in whose `with` block the caller is, or `None`."""
+    """Return the transaction or batch in whose `with` block the caller is, or `None`."""
     block = _block.get()
     return block if block is not None and block._owner is not None else None  # noqa: SLF001 - the class is in this module
 
 
 def refuse_in_block(what: str) -> None:
-    """Raise `TransactionError` if the caller is inside the `with` block of a transaction."""
-    if open_block() is not None:
-        message = f"{what} can't be used in the block of a transaction"
+    """Raise `TransactionError` if the caller is inside the block of a transaction or a batch."""
+    if (block := open_block()) is not None:
+        message = f"{what} can't be used in the block of a {block.NOUN}"
         raise TransactionError(message)
+
+
+def refuse_in_transaction(what: str) -> None:
+    """Raise `TransactionError` if the caller is inside the block of a transaction."""
+    if isinstance(open_block(), TransactionBlock):
+        refuse_in_block(what)
 
 
 @contextlib.contextmanager
 def outside_of_block() -> Iterator[None]:
-    """Suspend the open transaction, so that calls in this block are sent at once.
+    """Suspend the open transaction or batch, so that calls in this block are sent at once.
 
-    Clean-up calls need this, because the garbage collector may make them inside any transaction.
+    Clean-up calls need this, because the garbage collector may make them inside any block.
     """
     token = None if open_block() is None else _block.set(None)
     try:
@@ -70,29 +71,25 @@ def outside_of_block() -> Iterator[None]:
 
 
 class Placeholder:
-    """What a call returns inside a transaction, where it has not run yet.
+    """What a call returns inside a transaction or a batch, where its result is not known yet.
 
     Any attempt to use it as the real result raises `TransactionError`.
     """
 
-    __slots__ = ("_position",)
+    __slots__ = ("_block", "_position")
 
-    def __init__(self, position: int) -> None:
-        """Stand for the result at this position of the transaction's `results`."""
+    def __init__(self, block: Block, position: int) -> None:
+        """Stand for the result at this position of the block's `results`."""
+        self._block = block
         self._position = position
 
     def __await__(self) -> Generator[Any, None, Self]:
-        """Return at once. The call has joined the transaction, whether it is awaited or not."""
-        yield from ()
+        """Wait until the block has room for another call. This call has joined it already."""
+        yield from self._block.await_room().__await__()
         return self
 
     def _refuse(self, *_: object) -> NoReturn:
-        message = (
-            "a call in a transaction runs at the end of the block, and its result is then in "
-            f"`results[{self._position}]`. To decide by a result, write a method with "
-            "@concoord.atomic, or use compare_and_set"
-        )
-        raise TransactionError(message)
+        raise TransactionError(self._block.NO_RESULT.format(position=self._position))
 
     def __getattr__(self, name: str) -> NoReturn:
         """Refuse the attributes of the result. Libraries probe for private ones."""
@@ -110,28 +107,107 @@ class Placeholder:
 
     def __repr__(self) -> str:
         """Return where the result will be."""
-        return f"<results[{self._position}] of a transaction>"
+        return f"<results[{self._position}] of a {self._block.NOUN}>"
 
 
 class Block(abc.ABC):
-    """Collects the calls of a `with` block, and reports how they have ended."""
+    """Collects the calls of a `with` block."""
+
+    NOUN: ClassVar[str]
+    """What error messages call the block. The method that creates it has the same name."""
+    NO_RESULT: ClassVar[str]
+    """The error message for the use of a placeholder, with the field `position`."""
 
     def __init__(self) -> None:
         """Start without calls."""
         self._owner: tuple[int, object] | None = None
         """The thread and the task that opened the block. `None` while the block is not open."""
         self._is_used = False
+        self._starting_watches: set[Any] = set()
+        """The asyncio tasks that are still starting a watch on a proxy of this block.
+
+        The block waits for them before it sends its calls, so that no watch misses their changes.
+        """
+
+    def __enter__(self) -> Self:
+        """Collect the calls of this thread or task from now on."""
+        outer = open_block()
+        article = "another" if outer is not None and outer.NOUN == self.NOUN else "a"
+        refuse_in_block(f"{article} {self.NOUN}")
+        if self._is_used:
+            message = f"a {self.NOUN} has one block: call {self.NOUN}() again"
+            raise TransactionError(message)
+        self._is_used = True
+        self._owner = _caller()
+        _block.set(self)
+        return self
+
+    @abc.abstractmethod
+    def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Any:
+        """Add a call and return its placeholder, or raise an error if it can't join this block."""
+
+    async def join_awaited(self, callee: Any, method: str, args: Any, kwargs: Any) -> Any:
+        """Do what `join` does, but let other asyncio tasks run if the call has to wait."""
+        return self.join(callee, method, args, kwargs)
+
+    async def await_room(self) -> None:  # noqa: B027 - only a batch has to wait
+        """Let other asyncio tasks run until `join` would not block the event loop."""
+
+    @abc.abstractmethod
+    def keep_last_result(self) -> Placeholder:
+        """Return the placeholder for the call of `concoord.create` that was just added."""
+
+    @abc.abstractmethod
+    def convert_last_result(self, convert: Callable[[Any], Any]) -> None:
+        """Pass the result of the call that was just added through a function."""
+
+    def _is_owner(self) -> bool:
+        """Return whether the running thread and task have opened this block."""
+        return self._owner == _caller()
+
+    def _check_owner(self) -> None:
+        if not self._is_owner():
+            message = (
+                f"a task or thread that was started in the block of a {self.NOUN} can't make calls "
+                "until the block ends: make them in the block itself"
+            )
+            raise TransactionError(message)
+
+    def _refuse_other_session(self) -> NoReturn:
+        message = (
+            f"this proxy has another session than the {self.NOUN}, or is closed: create it with "
+            "`session=`, or call it outside of the block"
+        )
+        raise TransactionError(message)
+
+    def _close(self) -> bool:
+        """Stop collecting calls. Return False if the block was opened in another context."""
+        self._owner = None
+        is_own_context = _block.get() is self
+        if is_own_context:
+            _block.set(None)
+        return is_own_context
+
+
+class TransactionBlock(Block):
+    """Collects the calls of a transaction, and reports how they have ended."""
+
+    NOUN = "transaction"
+    NO_RESULT = (
+        "a call in a transaction runs at the end of the block, and its result is then in "
+        "`results[{position}]`. To decide by a result, write a method with @concoord.atomic, or "
+        "use compare_and_set"
+    )
+
+    def __init__(self) -> None:
+        """Start without calls."""
+        super().__init__()
         self._calls: list[Any] = []
         self._described: list[tuple[int | None, tuple[str, str], str]] = []
         """For each call: its position among the results if it has one, its object, its method."""
         self._count = 0
         self._results: list[Any] | None = None
         self._conversions: dict[int, Callable[[Any], Any]] = {}
-        self._starting_watches: set[Any] = set()
-        """The asyncio tasks that are still starting a watch on a proxy of this transaction.
-
-        The transaction waits for them before it is sent, so that no watch misses its changes.
-        """
         self.failed: int | None = None
         """The position of the call that has raised, from 0. `None` for a constructor."""
 
@@ -142,16 +218,6 @@ class Block(abc.ABC):
             message = "a transaction has results only after its block, and if it has succeeded"
             raise TransactionError(message)
         return self._results
-
-    def __enter__(self) -> Self:
-        """Collect the calls of this thread or task from now on."""
-        refuse_in_block("another transaction")
-        if self._is_used:
-            message = "a transaction has one block: call transaction() again"
-            raise TransactionError(message)
-        self._is_used, self._owner = True, _caller()
-        _block.set(self)
-        return self
 
     def __exit__(self, kind: object = None, *_: object) -> None:
         """Run the calls, and raise the first exception. Drop them if the block raised."""
@@ -167,10 +233,6 @@ class Block(abc.ABC):
     def _run(self, calls: list[Any]) -> Any:
         """Return the results of the calls, or raise `FailedCall`."""
 
-    @abc.abstractmethod
-    def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Placeholder:
-        """Add a call, or raise an error if it can't be part of this transaction."""
-
     def keep_last_result(self) -> Placeholder:
         """Give the last call, which creates an object, a place in `results`.
 
@@ -178,7 +240,7 @@ class Block(abc.ABC):
         """
         self._described[-1] = self._count, *self._described[-1][1:]
         self._count += 1
-        return Placeholder(self._count - 1)
+        return Placeholder(self, self._count - 1)
 
     def convert_last_result(self, convert: Callable[[Any], Any]) -> None:
         """Pass the result of the call that was just added through a function."""
@@ -187,24 +249,19 @@ class Block(abc.ABC):
 
     def _add(self, call: Any, target: tuple[str, str], method: str) -> Placeholder:
         """Add a call. The creation of an object has no result."""
-        if self._owner != _caller():
-            message = (
-                "a task or thread that was started in the block of a transaction can't make calls "
-                "until the block ends: make them in the block itself"
-            )
-            raise TransactionError(message)
+        self._check_owner()
         position = None if method == CREATE else self._count
         self._count += position is not None
         self._calls.append(call)
         self._described.append((position, target, method))
-        return Placeholder(position or 0)
+        return Placeholder(self, position or 0)
 
     def _end_block(self, kind: object) -> list[Any]:
         """Return the calls. `kind` is the class of the exception that ends the block, if any."""
-        calls, self._calls, self._owner = self._calls, [], None
-        if _block.get() is self:
-            _block.set(None)
-        elif kind is None:
+        calls = self._calls
+        self._calls = []
+        is_own_context = self._close()
+        if not is_own_context and kind is None:
             message = (
                 "a transaction must end in the thread, task and process that began it. It was not "
                 "sent, and calls that were made elsewhere have run alone"

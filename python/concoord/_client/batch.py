@@ -1,4 +1,4 @@
-"""Batches: calls that a thread collects in a `with` block, and sends together."""
+"""The batch of one proxy: calls that a thread collects in a `with` block, and sends together."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ class Batch:
 
     def add(self, call: Call) -> None:
         """Add a call."""
-        refuse_in_block("a batch")
+        refuse_in_block("a batch of one proxy")
         self._calls.append(call)
 
 

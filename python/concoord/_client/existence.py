@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, cast, overload
 
-from concoord._base.block import open_block, refuse_in_block
+from concoord._base.block import open_block, refuse_in_block, refuse_in_transaction
 from concoord._values.in_process import InProcess
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ def exists(proxy: object) -> bool | Coroutine[Any, Any, bool]:
 
     In an atomic or read-only method, it takes a result of `concoord.get`.
     """
-    refuse_in_block("concoord.exists")
+    refuse_in_transaction("concoord.exists")
     if isinstance(proxy, InProcess):
         return proxy._concoord_exists()  # noqa: SLF001 - private to users, not to this package
     from concoord._client import remote_existence

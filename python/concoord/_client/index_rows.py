@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 from typing import TYPE_CHECKING, Any
 
-from concoord._base.block import refuse_in_block
+from concoord._base.block import refuse_in_transaction
 from concoord._base.interface import FIND
 from concoord._base.search import PAGE_ROWS_MAX, Row, Search
 from concoord._client import class_identity
@@ -101,7 +101,7 @@ class Rows:
         return values
 
     async def _read(self, search: Search, is_awaited: bool) -> Any:
-        refuse_in_block("a search for objects")
+        refuse_in_transaction("a search for objects")
         self._client = await class_identity.resolved(self._client, is_awaited=is_awaited)
         try:
             if not is_awaited:

@@ -52,7 +52,7 @@ async def call(
     All calls that tasks make in one turn of the event loop are sent together.
     """
     if (block := open_block()) is not None:
-        return block.join(client, method, args, kwargs)
+        return await block.join_awaited(client, method, args, kwargs)
     loop = asyncio.get_running_loop()
     calls = _calls_of(loop)
     caller = task_caller(loop) if caller is None else caller

@@ -8,7 +8,7 @@ import functools
 import sys
 from typing import TYPE_CHECKING, Any
 
-from concoord._base.block import refuse_in_block
+from concoord._base.block import refuse_in_transaction
 from concoord._base.search import check_limit
 from concoord._client import class_identity
 from concoord.exception import RefusedError
@@ -106,7 +106,7 @@ class ObjectNames:
     @contextlib.contextmanager
     def _reading(self) -> Iterator[None]:
         """Explain the mistakes that the call for a page may reveal."""
-        refuse_in_block("a search for objects")
+        refuse_in_transaction("a search for objects")
         try:
             yield
         except RefusedError as error:

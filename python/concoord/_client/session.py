@@ -24,6 +24,7 @@ from concoord._client.folder.presence import kept_client, leave_unused_folders
 from concoord._client.history_records import History
 from concoord._client.index_rows import Rows
 from concoord._client.object_names import ObjectNames, _dotted_name, class_client
+from concoord._client.session_batch import Batch
 from concoord._client.transaction import Transaction
 from concoord._concoord import Client
 
@@ -313,6 +314,22 @@ class Session:
         share this session. The end of the block sends the calls, and raises the first exception.
         """
         return Transaction(self._client)
+
+    def batch(self) -> Batch:
+        """Send the calls of a `with` or `async with` block without waiting for each reply.
+
+        >>> with db.batch() as batch:
+        ...     for name in db.objects(Account):
+        ...         db.get(Account, name).deposit(5)
+        >>> batch.results
+        [105, 35]
+
+        The block may have any number of calls, of any objects of this session. They run in order,
+        each exactly once. A batch is not atomic: a call that raises stops no other call. The end of
+        the block waits for all calls, and raises the first exception. If the block itself raises,
+        the calls that were sent stay, and the others are dropped.
+        """
+        return Batch(self._client)
 
     def close(self) -> None:
         """End the session, for all proxies that share it."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from typing import TYPE_CHECKING, Any
 
-from concoord._base.block import OTHER_SESSION, Block
+from concoord._base.block import TransactionBlock
 from concoord._base.interface import CREATE, REMOVE
 from concoord._concoord import Client
 from concoord.exception import FailedCall, TooLargeError, TransactionError
@@ -23,7 +23,7 @@ ARGUMENT_BYTES_MAX = 4 << 20
 """The limit that replicas have for the arguments of a call."""
 
 
-class Transaction(Block):
+class Transaction(TransactionBlock):
     """The calls that a thread or task makes in a `with` or `async with` block.
 
     They are sent as one call at its end, and take effect all or not at all. Afterwards, `results`
@@ -42,7 +42,7 @@ class Transaction(Block):
     def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Placeholder:
         """Add the call of a client. Its object is created first, if its proxy has arguments."""
         if not isinstance(callee, Client) or not callee.shares_session(self._client):
-            raise TransactionError(OTHER_SESSION)
+            self._refuse_other_session()
         needs_object = method not in (CREATE, REMOVE) and callee not in self._created
         creation = callee.creation if needs_object else None
         count = len(self._calls) + (creation is not None)
@@ -56,7 +56,10 @@ class Transaction(Block):
         class_name, name, _, arguments, _ = call
         size = self._bytes + len(arguments) + (len(creation[0]) if creation else 0)
         if size > ARGUMENT_BYTES_MAX:
-            message = "the arguments of all calls of a transaction may take at most 4 MiB"
+            message = (
+                "the arguments of all calls of a transaction may take at most 4 MiB. If the calls "
+                "need not be atomic, use db.batch()"
+            )
             raise TooLargeError(message)
         if creation:
             self._add([class_name, name, CREATE, creation[0], None], (class_name, name), CREATE)

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
 
 from concoord._base import program_warnings, rules
 from concoord._base.argument_types import check_type
-from concoord._base.block import OTHER_SESSION, Block, open_block, refuse_in_block
+from concoord._base.batch_block import BatchBlock
+from concoord._base.block import TransactionBlock, open_block, outside_of_block, refuse_in_block
 from concoord._base.duration import Duration, with_units
 from concoord._base.index import AN_INDEX, Index
 from concoord._base.interface import (
@@ -49,7 +50,6 @@ from concoord.exception import (
     FailedCall,
     FenceError,
     TooLargeError,
-    TransactionError,
 )
 
 if TYPE_CHECKING:
@@ -58,6 +58,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
+    from concoord._base.batch_block import Outcome
     from concoord._base.block import Placeholder
     from concoord._base.index import IndexOf
     from concoord._base.search import Where
@@ -205,7 +206,7 @@ class LocalObjects:
 
     def names(self, cls: type, prefix: str = "", after: str | None = None) -> list[str]:
         """Return the names of the objects of a class in order, as `Session.objects` does."""
-        refuse_in_block("a search for objects")
+        _before_search("a search for objects")
         check_type("prefix", prefix, str, "a str")
         check_type("after", after, str | None, "a str")
         class_name, _ = self._key(cls, "")
@@ -279,7 +280,7 @@ class LocalObjects:
     def _pages(
         self, index: Index, values: tuple[object, ...], where: Where | None, **options: Any
     ) -> Iterator[Any]:
-        refuse_in_block("a search for objects")
+        _before_search("a search for objects")
         check_type("index", index, Index, AN_INDEX)
         search = Search.of(index, values, where, **options)
         while True:
@@ -293,7 +294,7 @@ class LocalObjects:
 
     def exists(self, cls: type, name: ObjectName = "") -> bool:
         """Return whether an object exists."""
-        refuse_in_block("concoord.exists")
+        _before_search("concoord.exists")
         with one_local_step:
             return self._driver.exists(self._key(cls, name))
 
@@ -312,9 +313,13 @@ class LocalObjects:
         """Return the values of all events that an object has published with `concoord.emit`."""
         return [decode(value) for value in self._published.get(self._key(cls, name), [])]
 
-    def transaction(self) -> Block:
+    def transaction(self) -> TransactionBlock:
         """Run the calls of a `with` block all or not at all, as `Session.transaction` does."""
         return _Transaction(self)
+
+    def batch(self) -> BatchBlock:
+        """Run the calls of a `with` block in pieces, as `Session.batch` does."""
+        return _Batch(self)
 
     def advance(self, seconds: Duration = 0, **units: float) -> None:
         """Let time pass, and fire each timer when it is due.
@@ -363,7 +368,7 @@ class LocalObjects:
 
     def _run(self, apply: Callable[[LocalStep], bool], calls: list[Call]) -> tuple[bool, LocalStep]:
         """Run one step. Return whether it has succeeded."""
-        with one_local_step, self._activated():
+        with one_local_step, self._activated(), outside_of_block():
             self._step += 1
             step = LocalStep(self._step, self._clock_ms, self.caller, calls)
             has_succeeded = apply(step)
@@ -391,7 +396,7 @@ class LocalObjects:
         self, key: Key, guard: Guard | None, method: str, /, *args: Any, **kwargs: Any
     ) -> Any:
         args, kwargs = copy((args, kwargs))
-        if open_block() is None:
+        if not isinstance(open_block(), TransactionBlock):
             call_budget.steps = 0
         args, kwargs = self._as_received(key, method, Arguments(args, kwargs))
         if (block := open_block()) is not None:
@@ -454,7 +459,7 @@ class _Clock:
         return self._travel(self._start + datetime.timedelta(milliseconds=passed_ms), tick=False)
 
 
-class _Transaction(Block):
+class _Transaction(TransactionBlock):
     """A transaction of `LocalObjects`."""
 
     def __init__(self, objects: LocalObjects) -> None:
@@ -468,9 +473,12 @@ class _Transaction(Block):
 
     def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Placeholder:
         if not isinstance(callee, tuple) or callee[0] is not self._objects:
-            raise TransactionError(OTHER_SESSION)
+            self._refuse_other_session()
         if len(self._calls) == TRANSACTION_CALLS_MAX:
-            message = f"a transaction may have at most {TRANSACTION_CALLS_MAX} calls"
+            message = (
+                f"a transaction may have at most {TRANSACTION_CALLS_MAX} calls. If they need not "
+                "be atomic, use db.batch()"
+            )
             raise TooLargeError(message)
         return self._add(
             Call(callee[1], method, callee[2], Arguments(args, kwargs)), callee[1], method
@@ -478,6 +486,57 @@ class _Transaction(Block):
 
     def _run(self, calls: list[Any]) -> Any:
         return self._objects._run_together(calls)  # noqa: SLF001 - the class is in this module
+
+
+class _Batch(BatchBlock):
+    """A batch of `LocalObjects`. It runs each piece at the moment when a session would send it."""
+
+    def __init__(self, objects: LocalObjects) -> None:
+        super().__init__()
+        self._objects = objects
+        self._calls: list[Call] = []
+
+    def _add_call(self, callee: Any, method: str, args: Any, kwargs: Any) -> int:
+        if not isinstance(callee, tuple) or callee[0] is not self._objects:
+            self._refuse_other_session()
+        _, key, guard = callee
+        self._calls.append(Call(key, method, guard, Arguments(args, kwargs)))
+        return 0
+
+    def _send_calls(self) -> _Ended:
+        calls = self._calls
+        self._calls = []
+        return _Ended([self._outcome(call) for call in calls])
+
+    def _outcome(self, call: Call) -> Outcome:
+        call_budget.steps = 0
+        try:
+            return False, self._objects._result(self._objects._driver.call, call)  # noqa: SLF001 - the class is in this module
+        except Exception as error:
+            return True, error
+
+
+class _Ended(NamedTuple):
+    """The outcomes of a piece of a batch, whose calls have all ended."""
+
+    outcomes: list[Outcome]
+
+    def wait(self) -> list[Outcome]:
+        return self.outcomes
+
+    async def arrival(self) -> None:
+        pass
+
+    def cancel(self) -> None:
+        pass
+
+
+def _before_search(what: str) -> None:
+    """Refuse a search in a transaction. In a batch, first run the earlier calls."""
+    if isinstance(block := open_block(), BatchBlock):
+        block.catch_up()
+    else:
+        refuse_in_block(what)
 
 
 def _hosted(cls: type) -> type:

@@ -44,7 +44,9 @@ impl SentCalls {
     }
 
     fn cancel_or_undo(&mut self) {
-        for call in self.started.drain(..) {
+        // Cancel the newest call first. Otherwise a later call could still be sent after an earlier
+        // one was dropped.
+        for call in self.started.drain(..).rev() {
             self.client.cancel(call);
         }
         self.ended.extend(self.inbox.take());

@@ -1,5 +1,5 @@
-//! Finds out whether a call is made inside the `with` block of a transaction. `_base/block.py`
-//! collects the calls of such a block.
+//! Finds out whether a call is made inside the `with` block of a transaction or of
+//! `Session.batch`. `_base/block.py` collects the calls of such a block.
 
 use concoord_convert::value::own_error;
 use concoord_protocol::transaction::Flaw;
@@ -9,7 +9,7 @@ use pyo3::sync::PyOnceLock;
 
 const MODULE: &str = "concoord._base.block";
 
-/// Returns the transaction whose `with` block this thread or task is in, if there is one.
+/// Returns the transaction or batch whose `with` block this thread or task is in, if there is one.
 pub(crate) fn open_block(py: Python<'_>) -> PyResult<Option<Bound<'_, PyAny>>> {
     static INHERITED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     static OPEN: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
@@ -25,13 +25,16 @@ pub(crate) fn open_block(py: Python<'_>) -> PyResult<Option<Bound<'_, PyAny>>> {
 /// can't be sent by itself.
 pub(crate) fn check_outside(py: Python<'_>) -> PyResult<()> {
     if open_block(py)?.is_some() {
-        let what = "a batch, or a proxy that returns futures,";
+        let what = "a batch of one proxy, or a proxy that returns futures,";
         py.import(MODULE)?.call_method1(intern!(py, "refuse_in_block"), (what,))?;
     }
     Ok(())
 }
 
 pub(crate) fn to_exception(py: Python<'_>, flaw: &Flaw) -> PyErr {
-    let class = if *flaw == Flaw::TooManyCalls { "TooLargeError" } else { "TransactionError" };
-    own_error(py, class, flaw.to_string())
+    if *flaw == Flaw::TooManyCalls {
+        let words = format!("{flaw}. If they need not be atomic, use db.batch()");
+        return own_error(py, "TooLargeError", words);
+    }
+    own_error(py, "TransactionError", flaw.to_string())
 }

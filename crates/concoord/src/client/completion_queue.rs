@@ -171,6 +171,24 @@ pub struct PreparedCall {
     timeout: Duration,
 }
 
+impl PreparedCall {
+    /// Makes the call go through the log even if it only reads, so that it keeps its place among
+    /// the other calls of a batch.
+    #[doc(hidden)] // Only for the Python package.
+    #[must_use]
+    pub const fn logged(mut self) -> Self {
+        self.new_call.is_logged = true;
+        self
+    }
+
+    /// Returns the bytes of the encoded arguments.
+    #[doc(hidden)] // As above.
+    #[must_use]
+    pub const fn argument_bytes(&self) -> usize {
+        self.new_call.arguments.len()
+    }
+}
+
 impl Client {
     /// Encodes a call, for [`Client::start_batch`].
     ///

@@ -70,6 +70,9 @@ const OVERTAKING_BYTES_MAX: usize = 64 << 20;
 /// The pause before a call is sent again for which the replica had no memory.
 const BUSY_PAUSE: Duration = Duration::from_millis(250);
 
+/// No call has this sequence number, so acknowledging it changes nothing.
+const NO_CALL: u64 = 0;
+
 /// A call that was not sent yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewCall {
@@ -89,6 +92,9 @@ pub struct NewCall {
     pub same_session_only: bool,
     /// Record in the ledger what the call acquires or releases.
     pub updates_ledger: bool,
+    /// Send the call through the log even if it only reads. Other reads may overtake earlier calls
+    /// of the session, or see later ones.
+    pub is_logged: bool,
     /// The name of the method.
     pub method: String,
     /// The encoded arguments.
@@ -458,7 +464,7 @@ impl Calls {
         let received = if differs || operation.is_some_and(Operation::must_bypass_log) {
             Vec::new()
         } else {
-            self.take_unacknowledged(acked)
+            self.received_for(acked, new_call.is_logged)
         };
         let sent = SentCall {
             ticket,
@@ -537,9 +543,15 @@ impl Calls {
 
     /// Returns the parked calls to acknowledge with a call that has this `acked`. The cluster
     /// ignores greater numbers.
-    fn take_unacknowledged(&mut self, acked: u64) -> Vec<u64> {
+    ///
+    /// Replicas log each call that acknowledges a parked one. So the list is never empty for a call
+    /// that [must be logged](NewCall::is_logged).
+    fn received_for(&mut self, acked: u64, is_logged: bool) -> Vec<u64> {
         let some: Vec<u64> =
             self.unacknowledged.range(..acked).take(RECEIVED_MAX).copied().collect();
+        if is_logged && some.is_empty() {
+            return vec![NO_CALL];
+        }
         for number in &some {
             self.unacknowledged.remove(number);
         }

@@ -1,0 +1,67 @@
+//! Collects encoded calls of any objects of one session, for `Session.batch`.
+
+use std::sync::Arc;
+
+use concoord::PreparedCall;
+use concoord_convert::value::own_error;
+use concoord_protocol::builtin::Declaration;
+use concoord_protocol::transaction::check_method;
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyString, PyTuple};
+
+use super::Client;
+use super::sent_calls::SentCalls;
+
+/// The calls of a batch that wait to be sent together.
+#[pyclass(module = "concoord._concoord")]
+pub(crate) struct UnsentCalls {
+    session: Arc<concoord::Client>,
+    /// The number of the asyncio task that makes the calls; `None` for a thread.
+    task: Option<u64>,
+    calls: Vec<PreparedCall>,
+}
+
+#[pymethods]
+impl UnsentCalls {
+    #[new]
+    #[pyo3(signature = (session, task, /))]
+    fn new(session: &Client, task: Option<u64>) -> Self {
+        Self { session: Arc::clone(session.shared()), task, calls: Vec::new() }
+    }
+
+    /// Encodes a call of the object of `client`, and returns the bytes of its arguments.
+    #[pyo3(signature = (client, method, args, kwargs, /))]
+    fn add(
+        slf: &Bound<'_, Self>,
+        client: &Client,
+        method: &Bound<'_, PyString>,
+        args: &Bound<'_, PyTuple>,
+        kwargs: Option<&Bound<'_, PyDict>>,
+    ) -> PyResult<usize> {
+        check_call(slf.py(), client, method.to_str()?)?;
+        // Encoding may run code of the program, so this object is not borrowed meanwhile.
+        let task = slf.try_borrow()?.task;
+        let call = client.prepare(task, method, args, kwargs)?.logged();
+        let bytes = call.argument_bytes();
+        slf.try_borrow_mut()?.calls.push(call);
+        Ok(bytes)
+    }
+
+    /// Sends the collected calls with one write, and starts again without calls.
+    fn send(&mut self, py: Python<'_>) -> PyResult<SentCalls> {
+        SentCalls::new(py, &self.session, std::mem::take(&mut self.calls))
+    }
+}
+
+/// Fails if a batch can't contain this call.
+fn check_call(py: Python<'_>, client: &Client, method: &str) -> PyResult<()> {
+    let words = if client.declaration().and_then(Declaration::with_methods).is_some() {
+        // The code in `with lock:` would run before the lock is held.
+        format!("a batch can't acquire or release {}: do that outside of the block", client.object)
+    } else if check_method(method).is_err() {
+        format!("a batch can't contain {method:.64}: make that call outside of the block")
+    } else {
+        return Ok(());
+    };
+    Err(own_error(py, "TransactionError", words))
+}

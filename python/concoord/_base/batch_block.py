@@ -1,0 +1,255 @@
+"""The block of `db.batch()`: sends any number of calls in pieces, and collects their results.
+
+The batch adds each call to its *unsent piece*. When that piece is full, the next call first sends
+it. The program goes on while the cluster runs the piece, but only a few pieces may be open at a
+time. So the batch needs the same memory for any number of calls, apart from its results.
+
+A session and `LocalObjects` share this flow, so a unit test also sees calls get dropped.
+"""
+
+from __future__ import annotations
+
+import abc
+import collections
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from concoord._base.block import Block, Placeholder, outside_of_block
+from concoord._base.interface import CREATE
+from concoord.exception import (
+    CallTimeoutError,
+    ClosedError,
+    FolderError,
+    SessionExpiredError,
+    TransactionError,
+    UnreachableError,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from typing_extensions import Self
+
+PIECE_CALLS_MAX = 128
+PIECE_BYTES_MAX = 1 << 20
+"""A piece is full if it has this many bytes of arguments, or `PIECE_CALLS_MAX` calls."""
+
+OPEN_PIECES_MAX = 3
+"""The limit for pieces that are sent and have not ended.
+
+A session has up to 256 calls under way, which are two pieces. The third one follows without a gap.
+More pieces would only wait in the client, where the timeouts of their calls already run.
+"""
+
+STOPPING_ERRORS = CallTimeoutError, ClosedError, FolderError, SessionExpiredError, UnreachableError
+"""After such an error, a batch sends no further piece. Each might wait for the whole timeout."""
+
+Outcome = tuple[bool, Any]
+"""Whether a call has raised, and its exception or its result."""
+
+
+class Replies(Protocol):
+    """The replies to the calls of a piece that was sent."""
+
+    def wait(self) -> list[Outcome]:
+        """Wait until all calls have ended, and return their outcomes in order."""
+
+    async def arrival(self) -> None:
+        """Let other asyncio tasks run until `wait` would return at once."""
+
+    def cancel(self) -> None:
+        """Give up the calls that have not ended."""
+
+
+class _OpenPiece(NamedTuple):
+    replies: Replies
+    conversions: list[Callable[[Any], Any] | None]
+
+
+class BatchBlock(Block):
+    """Collects the calls of a batch. Subclasses encode and send them."""
+
+    NOUN = "batch"
+    NO_RESULT = (
+        "a call in a batch has no result yet. It is in `results[{position}]` after the block. To "
+        "decide by a result, make the call before the block, or decide in a method"
+    )
+
+    def __init__(self) -> None:
+        """Start without calls."""
+        super().__init__()
+        self.results: list[Any] = []
+        """The result or the exception of each call that has ended, in the order of the calls."""
+        self._count = 0
+        self._unsent: list[Callable[[Any], Any] | None] = []
+        """For each call of the unsent piece: the function that converts its result, if any."""
+        self._unsent_bytes = 0
+        self._open: collections.deque[_OpenPiece] = collections.deque()
+        self._first_error: BaseException | None = None
+        self._stopping_error: BaseException | None = None
+
+    @abc.abstractmethod
+    def _add_call(self, callee: Any, method: str, args: Any, kwargs: Any) -> int:
+        """Add a call to the unsent piece, and return the bytes of its arguments."""
+
+    @abc.abstractmethod
+    def _send_calls(self) -> Replies:
+        """Send the calls that `_add_call` has got since the last piece."""
+
+    def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Any:
+        """Add a call. If the unsent piece is full, first send that."""
+        self._check_owner()
+        # A full piece waits for the next call, because `convert_last_result` may still follow.
+        if self._is_full():
+            self._send_piece()
+        self._check_not_stopped()
+        self._unsent_bytes += self._add_call(callee, method, args, kwargs)
+        self._unsent.append(_was_created if method == CREATE else None)
+        self._count += 1
+        return Placeholder(self, self._count - 1)
+
+    async def await_room(self) -> None:
+        """Let other asyncio tasks run until the next call would not block the event loop."""
+        # `asyncio.gather` awaits a placeholder in another task, which must not collect results.
+        if self._is_full() and self._is_owner():
+            await self._await_open_pieces()
+
+    def keep_last_result(self) -> Placeholder:
+        """Return the placeholder of the last call. In a batch, each creation has a result."""
+        return Placeholder(self, self._count - 1)
+
+    def convert_last_result(self, convert: Callable[[Any], Any]) -> None:
+        """Pass the result of the call that was just added through a function."""
+        if self._unsent[-1] is None:
+            self._unsent[-1] = convert
+
+    def catch_up(self) -> None:
+        """Run all calls so far, so that a search in the block sees their changes."""
+        self._check_owner()
+        self._send_piece()
+        self._wait(open_pieces=0)
+        self._check_not_stopped()
+
+    async def _catch_up_awaited(self) -> None:
+        self._check_owner()
+        await self._await_open_pieces()
+        self._send_piece()
+        await self._wait_awaited(open_pieces=0)
+        self._check_not_stopped()
+
+    def __exit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
+        """Wait for the calls, and raise the first exception among their results.
+
+        If the block has raised, drop the calls that were not sent.
+        """
+        try:
+            if self._end_block(kind):
+                if kind is None:
+                    self._send_piece()
+                self._wait(open_pieces=0)
+        finally:
+            self._cancel()
+        if kind is None:
+            self._raise_error()
+
+    async def __aenter__(self) -> Self:
+        """Collect the calls of this task from now on."""
+        return self.__enter__()
+
+    async def __aexit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
+        """Do what the end of a `with` block does, and let other tasks run meanwhile."""
+        try:
+            if self._end_block(kind):
+                if kind is None:
+                    await self._await_open_pieces()
+                    self._send_piece()
+                await self._wait_awaited(open_pieces=0)
+        finally:
+            self._cancel()
+        if kind is None:
+            self._raise_error()
+
+    def _end_block(self, kind: type[BaseException] | None) -> bool:
+        """Stop collecting calls. Return whether to wait for those that were sent."""
+        is_own_context = self._close()
+        if not is_own_context and kind is None:
+            raise TransactionError(
+                "a batch must end in the thread, task and process that began it. Its last calls "
+                "were not sent, and calls that were made elsewhere have run alone"
+            )
+        # Ctrl-C and the cancellation of a task are no `Exception`, and must not wait.
+        return is_own_context and (kind is None or issubclass(kind, Exception))
+
+    def _is_full(self) -> bool:
+        return len(self._unsent) >= PIECE_CALLS_MAX or self._unsent_bytes >= PIECE_BYTES_MAX
+
+    def _send_piece(self) -> None:
+        """Send the unsent piece as soon as there is room for it, unless the batch has stopped."""
+        self._wait(open_pieces=OPEN_PIECES_MAX - 1)
+        if not self._unsent or self._stopping_error is not None:
+            return
+        conversions = self._unsent
+        self._unsent = []
+        self._unsent_bytes = 0
+        try:
+            with outside_of_block():
+                self._open.append(_OpenPiece(self._send_calls(), conversions))
+        except BaseException as error:
+            # The piece is lost. Even if the program catches the error, no later call may run.
+            self._stopping_error = error
+            raise
+
+    def _wait(self, open_pieces: int) -> None:
+        """Collect the results of the oldest pieces, until at most this many are open."""
+        while len(self._open) > open_pieces:
+            piece = self._open[0]
+            # The call of a signal handler or a finalizer must not join the batch at this moment.
+            with outside_of_block():
+                results = list(map(self._result, piece.replies.wait(), piece.conversions))
+            self._open.popleft()
+            self.results += results
+
+    async def _wait_awaited(self, open_pieces: int) -> None:
+        while len(self._open) > open_pieces:
+            await self._open[0].replies.arrival()
+            self._wait(open_pieces=len(self._open) - 1)
+
+    async def _await_open_pieces(self) -> None:
+        """Let other asyncio tasks run until `_send_piece` would not block the event loop."""
+        if self._starting_watches:
+            import asyncio  # programs without asyncio must not pay for its import
+
+            await asyncio.wait(self._starting_watches)
+            self._starting_watches.clear()
+        await self._wait_awaited(open_pieces=OPEN_PIECES_MAX - 1)
+
+    def _result(self, outcome: Outcome, convert: Callable[[Any], Any] | None) -> Any:
+        """Return what `results` gets for a call, and remember an error for the end of the block."""
+        is_raised, value = outcome
+        if not is_raised:
+            return value if convert is None else convert(value)
+        if self._first_error is None:
+            self._first_error = value
+        if self._stopping_error is None and isinstance(value, STOPPING_ERRORS):
+            self._stopping_error = value
+        return value
+
+    def _check_not_stopped(self) -> None:
+        if self._stopping_error is not None:
+            raise self._stopping_error
+
+    def _raise_error(self) -> None:
+        # A program that catches only the errors of its methods must not miss that calls are lost.
+        self._check_not_stopped()
+        if self._first_error is not None:
+            raise self._first_error
+
+    def _cancel(self) -> None:
+        """Drop the unsent piece, and give up the open ones."""
+        self._unsent = []
+        # Begin with the newest piece, so that none is sent after an earlier one was dropped.
+        while self._open:
+            self._open.pop().replies.cancel()
+
+
+def _was_created(result: Any) -> bool:
+    return result is not False

@@ -1,0 +1,120 @@
+"""The batch of a session: any number of calls, of any of its objects.
+
+Each call is an ordinary call of the session, with its own sequence number. So it runs exactly once,
+also if the leader fails, and the leader lets the calls of other clients run in between.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from concoord._base.batch_block import BatchBlock
+from concoord._base.block import outside_of_block
+from concoord._base.interface import FIND
+from concoord._client.green import wait_readable
+from concoord._client.object_names import LIST
+from concoord._concoord import Client, UnsentCalls
+from concoord.exception import TransactionError
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+    from concoord._base.batch_block import Outcome
+    from concoord._concoord import SentCalls
+
+SEARCHES = FIND, LIST
+"""These operations don't join a batch. They run at once, so that a loop can search and change."""
+
+
+class Batch(BatchBlock):
+    """The calls that a thread or task makes in the block of `Session.batch`.
+
+    Afterwards, `results` contains the result or the exception of each call, in the order of the
+    calls. If calls have raised exceptions, the end of the block raises the first of them.
+    """
+
+    def __init__(self, client: Client) -> None:
+        """Create a batch in the session of that client."""
+        super().__init__()
+        self._client = client
+        self._calls = UnsentCalls(client, None)
+
+    async def __aenter__(self) -> Self:
+        """Collect the calls of this task from now on."""
+        from concoord._client.loop_calls import task_caller  # it imports asyncio
+
+        self.__enter__()
+        self._calls = UnsentCalls(self._client, task_caller())
+        return self
+
+    def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Any:
+        """Add a call, or return the result of a search."""
+        if method not in SEARCHES:
+            return super().join(callee, method, args, kwargs)
+        self.catch_up()
+        with outside_of_block():
+            return callee.call(method, *args, **(kwargs or {}))
+
+    async def join_awaited(self, callee: Any, method: str, args: Any, kwargs: Any) -> Any:
+        """Do what `join` does, and let other tasks run while it waits."""
+        from concoord._client.loop_calls import call  # it imports asyncio
+
+        if method not in SEARCHES:
+            return await self.join(callee, method, args, kwargs)
+        await self._catch_up_awaited()
+        with outside_of_block():
+            return await call(callee, method, args, kwargs)
+
+    def _add_call(self, callee: Any, method: str, args: Any, kwargs: Any) -> int:
+        if not isinstance(callee, Client) or not callee.shares_session(self._client):
+            self._refuse_other_session()
+        try:
+            return self._calls.add(callee, method, args, kwargs)
+        except TypeError as error:
+            # An argument contains a placeholder.
+            if isinstance(error.__cause__, TransactionError):
+                raise error.__cause__ from None
+            raise
+
+    def _send_calls(self) -> _Replies:
+        return _Replies(self._calls.send())
+
+
+class _Replies:
+    """The replies of a cluster to the calls of one piece."""
+
+    def __init__(self, sent: SentCalls) -> None:
+        self._sent = sent
+        self._outcomes: list[Outcome] | None = None
+
+    def wait(self) -> list[Outcome]:
+        while (outcomes := self._poll()) is None:
+            wait_readable(self._sent)
+        return outcomes
+
+    async def arrival(self) -> None:
+        import asyncio  # programs without asyncio must not pay for its import
+
+        loop = asyncio.get_running_loop()
+        is_readable = asyncio.Event()
+        loop.add_reader(self._sent.fileno(), is_readable.set)
+        try:
+            # Let other tasks run at least once, even if the cluster is quicker than the program.
+            await asyncio.sleep(0)
+            while self._poll() is None:
+                is_readable.clear()
+                await is_readable.wait()
+        finally:
+            loop.remove_reader(self._sent.fileno())
+
+    def cancel(self) -> None:
+        self._sent.__exit__(BaseException, None, None)
+
+    def _poll(self) -> list[Outcome] | None:
+        if self._outcomes is None:
+            self._outcomes = self._sent.results()
+            if self._outcomes is not None:
+                # The results are delivered. Otherwise dropping `SentCalls` would undo each call
+                # that has taken an item from a queue.
+                self._sent.__exit__(None, None, None)
+        return self._outcomes
