@@ -32,6 +32,7 @@ FIND = "__concoordfind__"
 
 READ_ONLY = "__concoord_readonly__"
 ATOMIC = "__concoord_atomic__"
+ATOMIC_CLASS = "__concoord_atomic_class__"
 
 EXPLICIT = "__concoord_explicit__"
 

@@ -106,10 +106,27 @@ class Rules:
     """Methods have `any_of`, `where`, `distinct` and the like, and ranges of a `SortedDict`."""
 
     # From version 5 on. Each field here is false in `VERSION_4`.
+    has_atomic_classes: bool = True
+    """A hosted class may have the decorator `concoord.atomic`."""
+    appends_items: bool = True
+    """A `SortedDict` has the method `append`."""
+    passes_name_to_constructor: bool = True
+    """`concoord.get` passes the keyword `name` to the constructor, after a positional name."""
+    has_numpy_keys: bool = True
+    """The numbers of numpy are keys, and its integers are names of objects."""
+    explains_waiting_removal: bool = True
+    """`concoord.remove(wait=True)` says why a method can't use that option."""
 
 
 LATEST = Rules()
-VERSION_4 = dataclasses.replace(LATEST)
+VERSION_4 = dataclasses.replace(
+    LATEST,
+    has_atomic_classes=False,
+    appends_items=False,
+    passes_name_to_constructor=False,
+    has_numpy_keys=False,
+    explains_waiting_removal=False,
+)
 VERSION_3 = dataclasses.replace(
     VERSION_4,
     stores_functions=False,

@@ -128,7 +128,7 @@ def _in_source(program: Program, cls: type) -> Iterator[Finding]:
     for node in program.reached():
         for rule, problem in check_state.faults(program, node):
             yield from _report(program, node, rule, problem)
-    for node, problem in Gets(program).failing():
+    for node, problem in Gets(program, cls).failing():
         yield from _report(program, node, "atomic", problem)
     for method, rule, problem in signatures.faults(cls):
         node = [*program.members(program.classes, method), *program.classes][0]
@@ -148,7 +148,7 @@ def _notes(cls: type, compat: Compat) -> Iterator[Finding]:
     if compat is not program.compat:
         for each in set(_in_source(program, cls)) - set(_in_source(Program(cls, compat), cls)):
             yield each._replace(problem=f"note: {each.problem}")
-    for node, problem in Gets(program).doubtful():
+    for node, problem in Gets(program, cls).doubtful():
         yield from _report(program, node, "atomic", problem)
     for node in program.reached():
         if changes_decimal_context(program, node):

@@ -176,9 +176,14 @@ impl<'py> TimerCall<'_, 'py> {
         arguments: Arguments<'py>,
     ) -> PyResult<Any<'py>> {
         let Self { py, runner, ref timer, .. } = *self;
-        let atomicity = frame.key.class.python.atomicity(py, &timer.method)?;
-        let call =
-            || instance.call_method(&timer.method, arguments.args, arguments.kwargs.as_ref());
+        let class = &frame.key.class;
+        let atomicity = class.python.atomicity(py, &timer.method)?;
+        let call = || {
+            if class.is_atomic {
+                return arguments.pass_to(&class.python.bind_timer(py, instance, &timer.method)?);
+            }
+            instance.call_method(&timer.method, arguments.args, arguments.kwargs.as_ref())
+        };
         methods::wake_calls(py, runner, method_ends::run(py, runner, frame, atomicity, call))
     }
 

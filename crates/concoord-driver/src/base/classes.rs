@@ -79,6 +79,8 @@ pub(crate) struct Class {
     methods: HashMap<String, Arc<Method>>,
     pub(crate) indexes: Vec<Index>,
     pub(crate) is_explicit: bool,
+    /// Whether the class itself, or one of its bases, has the decorator `concoord.atomic`.
+    pub(crate) is_atomic: bool,
     /// The highest number among the numbered migrations of this class; 0 if it has none.
     pub(crate) last_migration: u64,
     pub(crate) has_lost_hook: bool,
@@ -101,6 +103,7 @@ impl Class {
                 .map(|it| Index::new(it?))
                 .collect::<PyResult<_>>()?,
             is_explicit: hosted.getattr("is_explicit")?.extract()?,
+            is_atomic: hosted.getattr("is_atomic")?.extract()?,
             last_migration: hosted.getattr("last_migration")?.extract()?,
             has_lost_hook: hosted.getattr("has_lost_hook")?.extract()?,
             lost_hook_replacement: hosted.getattr("lost_hook_replacement")?.extract()?,

@@ -133,6 +133,7 @@ python_class! {
         fn create_temporary(name: &Any<'py>) -> Any<'py>;
         fn atomicity(method: &Any<'py>) -> Atomicity;
         fn is_wholly_atomic(method: &Any<'py>) -> bool;
+        fn bind_timer(instance: &Any<'py>, method: &Any<'py>) -> Any<'py>;
         fn guards(instance: Option<Any<'py>>, name: &str, token: u64) -> bool;
         fn check_method(instance: Option<Any<'py>>, name: &str, method: &Any<'py>, must_exist: bool);
     }

@@ -35,8 +35,9 @@ from concoord._host.code.lazy_imports import LazyImports
 from concoord._host.code.load import LoadError, add_current_folder, load_class
 from concoord._host.code.references import protect_parents, resolve
 from concoord._host.runtime import determinism, sorted_dict
+from concoord._host.runtime.atomic_classes import is_atomic_class
 from concoord._host.runtime.determinism import Code
-from concoord._host.runtime.functions import without_atomic
+from concoord._host.runtime.functions import call_atomically, mark_atomic_class, without_atomic
 from concoord._host.runtime.scope import UNCHANGEABLE, Separate
 from concoord._host.state import model_state, pickling, sentinels
 from concoord._host.state.records import RecordFormat
@@ -120,6 +121,11 @@ class HostedClass:
         model_state.install()
         self.absent = absent
         self.name, self.cls = name, cls
+        self.is_atomic = is_atomic_class(cls)
+        try:
+            mark_atomic_class(cls)
+        except TypeError as error:
+            raise LoadError(str(error)) from None
         self.interface = interface_of(cls)._replace(name=name)
         self._checks_reads = CHECK_READONLY in os.environ
         internal, lazy = callables_of(cls, internal=True), signatures.lazy_methods(cls)
@@ -138,6 +144,7 @@ class HostedClass:
             )
             for method, attribute in (callables_of(cls) | internal).items()
         }
+        self.methods = {key: self._as_its_class_says(it) for key, it in self.methods.items()}
         self._facets = Facets(cls)
         self.facet = functools.lru_cache(FACETS_MAX)(self._facet)
         members = {key: it for base in reversed(cls.__mro__) for key, it in vars(base).items()}
@@ -165,7 +172,7 @@ class HostedClass:
                 return None
             attribute, bind, is_internal = found
             is_read_only = facet.reach is not Reach.WRITE
-            return Method(
+            plain = Method(
                 method,
                 attribute,
                 self._checking(bind) if is_read_only else bind,
@@ -175,13 +182,43 @@ class HostedClass:
                 wants_command=wants_command(attribute),
                 refusal=None,
             )
+            return self._as_its_class_says(plain)
+
+    def _as_its_class_says(self, method: Method) -> Method:
+        """In an atomic class, make the call of anything atomic that may change the object.
+
+        The public methods of such a class are atomic already. This covers operators, properties,
+        static methods, and the methods of a base such as `dict`.
+        """
+        if not self.is_atomic or method.is_read_only or method.atomicity is Atomicity.WHOLE:
+            return method
+        return method._replace(
+            attribute=call_atomically,
+            bind=lambda it, cls: functools.partial(call_atomically, method.bind(it, cls)),
+            atomicity=Atomicity.WHOLE,
+        )
 
     def atomicity(self, method: str) -> Atomicity:
         """Examine the method of a timer or hook. An attribute of the object may replace it."""
-        return Atomicity.WRAPPED if method in self._atomic else Atomicity.PLAIN
+        is_atomic = method in self._atomic or self._is_atomic_timer(method)
+        return Atomicity.WRAPPED if is_atomic else Atomicity.PLAIN
 
     def is_wholly_atomic(self, method: str) -> bool:
+        return self._has_atomic_outermost(method) or self._is_atomic_timer(method)
+
+    def bind_timer(self, instance: Any, method: str) -> Any:
+        """Return the function that a timer or hook of an atomic class calls."""
+        bound = getattr(instance, method)
+        if self._is_atomic_timer(method) and not self._has_atomic_outermost(method):
+            return functools.partial(call_atomically, bound)
+        return bound
+
+    def _has_atomic_outermost(self, method: str) -> bool:
         return Atomicity.of(self._atomic.get(method)) is Atomicity.WHOLE
+
+    def _is_atomic_timer(self, method: str) -> bool:
+        """Return whether the class makes this call of the driver atomic. A hook is not affected."""
+        return self.is_atomic and method not in (LOST_HOOK, CANCELLED_HOOK, REMOVING_HOOK)
 
     def check_sample(self, instance: Any) -> None:
         """Raise `LoadError` if a new object can't be stored."""
@@ -375,6 +412,11 @@ class Classes(dict[str, HostedClass]):
                 determinism.check_version_3(f"{name} has indexes or explicit creation, which")
             if not rules.current.knows_newer_classes and (what := _newer_feature(hosted)):
                 raise RuntimeError(f"{name} has {what}: that needs cluster version 4")
+            if hosted.is_atomic and not rules.current.has_atomic_classes:
+                raise RuntimeError(
+                    f"{name} has @concoord.atomic on its class: that needs cluster version 5. "
+                    "Until then, put the decorator on each method"
+                )
 
     def can_wake(self) -> bool:
         """Return whether any method gets its `Command`, and so could wake a parked call."""

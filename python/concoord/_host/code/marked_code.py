@@ -9,6 +9,9 @@ import functools
 import types
 from typing import TYPE_CHECKING, Any
 
+from concoord._host.runtime.atomic_classes import is_atomic_class
+from concoord._host.runtime.functions import without_atomic
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -37,6 +40,10 @@ class MarkedCode:
         self.names = mark.methods_of(cls)
         members = (item for base in cls.__mro__ for item in vars(base).items())
         self._methods = [it for name, it in members if name in self.names]
+        if is_atomic_class(cls):
+            # An alias in the body of the class still refers to the function without the wrapper.
+            functions = [it for it in self._methods if type(it) is types.FunctionType]
+            self._methods += map(without_atomic, functions)
 
     def is_behind(self, value: Any) -> bool:
         """Return whether a value is a marked method, or a wrapper around a marked method.

@@ -156,6 +156,8 @@ class Code(enum.Enum):
     """From the cluster. An earlier release may have accepted it."""
 
 
+_apart_depth = 0
+"""How many blocks of `Apart` are open."""
 _loading: Code | None = None
 
 
@@ -293,7 +295,8 @@ class Apart:
 
     def __enter__(self) -> None:
         """Set the current step aside."""
-        global _index, _time_ns, _rewound_ns, _guarded
+        global _index, _time_ns, _rewound_ns, _guarded, _apart_depth
+        _apart_depth += 1
         self._before = _index, _time_ns, _rewound_ns, _guarded, _in_step, draws.state()
         _index, _time_ns, _rewound_ns, _guarded, draws.step = 0, 0, 0, False, ("apart",)
         # One replica may load an object before the version rises, and another one afterwards.
@@ -301,9 +304,15 @@ class Apart:
 
     def __exit__(self, *_: object) -> None:
         """Continue the step."""
-        global _index, _time_ns, _rewound_ns, _guarded, _in_step
+        global _index, _time_ns, _rewound_ns, _guarded, _in_step, _apart_depth
+        _apart_depth -= 1
         _index, _time_ns, _rewound_ns, _guarded, _in_step, state = self._before
         draws.restore(state)
+
+
+def is_apart() -> bool:
+    """Return whether the running code is in a block of `Apart`."""
+    return _apart_depth > 0
 
 
 def install() -> None:

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from concoord._base import rules
 from concoord._base.facets import MISSING, OPERATORS, Kind, declared, has_operator, kind_of
-from concoord._base.interface import ATOMIC, is_declared_explicit
+from concoord._base.interface import ATOMIC, ATOMIC_CLASS, is_declared_explicit
 from concoord._base.old_names import keep_old_name
-from concoord._host.runtime import copies, determinism, scope
+from concoord._host.runtime import atomic_classes, copies, determinism, scope
 from concoord._host.runtime.callers import Caller
 from concoord._host.runtime.timers import add_timer, check_timer
 from concoord._values import caller_warnings, forwarding
@@ -68,24 +68,56 @@ def atomic(method: F) -> F:
 
     If it raises an exception, nothing has happened: no object was changed, created or removed, no
     timer was set or cancelled, no call was woken, and no event was published.
+
+    On a class, it marks each public method that is not read-only, and each method that a timer
+    calls. That includes inherited methods, and those of subclasses. Constructors, migrations and
+    hooks stay as they are. The cost of an atomic method grows with the size of its object.
     """
+    if isinstance(method, type):
+        setattr(method, ATOMIC_CLASS, True)
+        mark_atomic_class(method)
+        return method
+    return cast("F", _atomic_function(method, is_implied=False))
+
+
+def mark_atomic_class(cls: type) -> None:
+    """Give an atomic class, or a subclass of one, its atomic methods."""
+    atomic_classes.mark_methods(cls, _implied_atomic)
+
+
+def _implied_atomic(function: Any) -> Any:
+    is_atomic = without_atomic(function) is not function
+    return function if is_atomic else _atomic_function(function, is_implied=True)
+
+
+def _atomic_function(method: Callable[..., Any], *, is_implied: bool) -> Callable[..., Any]:
+    """Wrap a function. `is_implied` says that the decorator is on its class."""
 
     @functools.wraps(method)
     def run(*args: Any, **kwargs: Any) -> Any:
         # Outside of a replicated state there is nothing to undo.
         if scope.running is None and not determinism.is_version_1():
             return method(*args, **kwargs)
+        # A hook that saves or loads the object may call its methods. That is no part of any call.
+        if is_implied and (scope.current is not scope.running or determinism.is_apart()):
+            return method(*args, **kwargs)
         return (scope.running or running_for("concoord.atomic")).run_atomic(
             run, method, args, kwargs
         )
 
     setattr(run, ATOMIC, True)
-    return cast("F", run)
+    return run
+
+
+@atomic
+def call_atomically(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Call a function as if it were an atomic method of the current object."""
+    return function(*args, **kwargs)
 
 
 def without_atomic(function: Any) -> Any:
     """Return the function behind `atomic`. Other decorators stay: they may change the result."""
-    return function.__wrapped__ if function.__code__ is atomic(atomic).__code__ else function
+    return function.__wrapped__ if function.__code__ is call_atomically.__code__ else function
 
 
 def get(cls: type[T], name: ObjectName = "", **arguments: Any) -> T:
