@@ -19,6 +19,7 @@ use pyo3::types::PyBool;
 
 use crate::calls::functions::Running;
 use crate::driver::{Driver, Entry};
+use crate::objects::references;
 use crate::operations::queries;
 use crate::python::codec::{Codec, Failure};
 use crate::python::errors::exception;
@@ -143,6 +144,11 @@ impl LocalDriver {
     fn exists(&self, key: Key) -> PyResult<bool> {
         let objects = self.driver.objects();
         Ok(objects.exists(&objects.classes().key(&key.into())?))
+    }
+
+    fn has_cascade(&self, key: Key) -> PyResult<bool> {
+        let objects = self.driver.objects();
+        Ok(references::has_cascade(objects, &objects.classes().key(&key.into())?))
     }
 
     fn names(&self, class_name: &str, prefix: &str, after: Option<&str>) -> Vec<String> {

@@ -83,10 +83,12 @@ pub enum Operation {
     /// Sets the time of the cluster back to the argument, in milliseconds since 1970. It returns by how many.
     /// It needs version 4.
     ResetClock,
+    /// Returns whether the object was removed, and its children are still being removed. It needs version 5.
+    HasCascade,
 }
 
 impl Operation {
-    pub(crate) const ALL: [Self; 27] = [
+    pub(crate) const ALL: [Self; 28] = [
         Self::Create,
         Self::Remove,
         Self::Watch,
@@ -114,6 +116,7 @@ impl Operation {
         Self::Erase,
         Self::Restore,
         Self::ResetClock,
+        Self::HasCascade,
     ];
 
     /// Returns the operation with this method name; `None` for a method of a class.
@@ -156,6 +159,7 @@ impl Operation {
             Self::Erase => "__concoorderase__",
             Self::Restore => "__concoordrestore__",
             Self::ResetClock => "__concoordresetclock__",
+            Self::HasCascade => "__concoordhascascade__",
         }
     }
 
@@ -167,6 +171,8 @@ impl Operation {
             Version::V2
         } else if matches!(self, Self::ResetClock) {
             Version::V4
+        } else if matches!(self, Self::HasCascade) {
+            Version::V5
         } else if self as u8 >= Self::Block as u8 {
             Version::V3
         } else {
@@ -212,6 +218,7 @@ impl Operation {
                 | Self::DeleteTimers
                 | Self::Erase
                 | Self::Restore
+                | Self::HasCascade
         )
     }
 
@@ -229,6 +236,7 @@ impl Operation {
                 | Self::ReadHistory
                 | Self::ListFailedTimers
                 | Self::Find
+                | Self::HasCascade
         )
     }
 
@@ -244,7 +252,7 @@ impl Operation {
             Self::Create => Access::Write,
             Self::Remove | Self::Erase | Self::RetryTimers | Self::DeleteTimers => Access::Reset,
             Self::Block | Self::Unblock | Self::ListFailedTimers => Access::Operate,
-            Self::Inspect => Access::Inspect,
+            Self::Inspect | Self::HasCascade => Access::Inspect,
             Self::ListObjects | Self::ListHeld | Self::ListHeldHosted | Self::ListClasses => {
                 Access::List
             }

@@ -27,6 +27,8 @@ CREATE = "__concoordcreate__"
 ERASE = "__concoorderase__"
 REMOVE = "__concoordremove__"
 """The method that removes an object."""
+HAS_CASCADE = "__concoordhascascade__"
+"""The method that says whether the children of a removed object are still being removed."""
 FIND = "__concoordfind__"
 """The method that searches an index."""
 

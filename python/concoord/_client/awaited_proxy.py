@@ -18,6 +18,7 @@ from concoord._client.object_proxy import (
     BaseObjectProxy,
     explained,
     new_proxy,
+    new_usual_proxy,
     sendable,
     usual_proxy,
 )
@@ -151,8 +152,10 @@ class AwaitedProxy(BaseObjectProxy, Generic[T_co]):
 def get(session: Any, cls: Any, name: Any, arguments: dict[str, Any]) -> Any:
     """Create the proxy that `get` of an asyncio session returns."""
     cls = typing.get_origin(cls) or cls
+    if name is forwarding.NOT_GIVEN:
+        name = arguments.pop("name", "")
     if usual := usual_proxy(cls, hooks.asyncio_proxy_class):
-        return usual(name=forwarding.name_text(name), session=session, **arguments)
+        return new_usual_proxy(usual, session, name, arguments)
     return new_proxy(_proxy_class(cls), session, name, arguments)
 
 

@@ -60,22 +60,30 @@ def create(proxy: object, /, *args: Any, **kwargs: Any) -> Any:
 
 
 @overload
-def remove(proxy: Awaited, *, erase: bool = False) -> Coroutine[Any, Any, bool]: ...  # type: ignore[overload-overlap]
+def remove(  # type: ignore[overload-overlap]
+    proxy: Awaited, *, erase: bool = False, wait: bool = False
+) -> Coroutine[Any, Any, bool]: ...
 @overload
-def remove(proxy: object, *, erase: bool = False) -> bool: ...
-def remove(proxy: object, *, erase: bool = False) -> bool | Coroutine[Any, Any, bool]:
+def remove(proxy: object, *, erase: bool = False, wait: bool = False) -> bool: ...
+def remove(
+    proxy: object, *, erase: bool = False, wait: bool = False
+) -> bool | Coroutine[Any, Any, bool]:
     """Remove the object of a proxy, and return whether it existed. For asyncio, `await` it.
 
     Calls that wait at the object raise `ObjectRemovedError`. The proxy stays usable: its next call
     finds a new object. In an atomic method, it takes a result of `concoord.get`.
 
     With `erase`, its events and its history go, too, even if it was removed earlier. That can't be
-    undone, so it works neither in a method nor in a transaction.
+    undone. With `wait`, this returns only when a cascade has removed all descendants of the object,
+    even if the object was removed earlier. Neither works in a method, a transaction or a batch.
     """
     if erase:
         refuse_in_block("concoord.remove(erase=True)")
+    if wait:
+        refuse_in_block("concoord.remove(wait=True)")
     if isinstance(proxy, InProcess):
-        return proxy._concoord_erase() if erase else proxy._concoord_remove()  # noqa: SLF001 - private to users, not to this package
+        return proxy._concoord_remove_with(erase=erase, wait=wait)  # noqa: SLF001 - private to users, not to this package
     from concoord._client import remote_existence
 
-    return cast("bool | Coroutine[Any, Any, bool]", remote_existence.remove(proxy, erase=erase))
+    removed = remote_existence.remove(proxy, erase=erase, wait=wait)
+    return cast("bool | Coroutine[Any, Any, bool]", removed)

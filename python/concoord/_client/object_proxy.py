@@ -124,8 +124,10 @@ class ObjectProxy(BaseObjectProxy):
 def get(session: Any, cls: Any, name: Any, arguments: dict[str, Any]) -> Any:
     """Create the proxy that `Session.get` returns."""
     cls = typing.get_origin(cls) or cls
+    if name is forwarding.NOT_GIVEN:
+        name = arguments.pop("name", "")
     if usual := usual_proxy(cls, hooks.proxy_class):
-        return usual(name=forwarding.name_text(name), session=session, **arguments)
+        return new_usual_proxy(usual, session, name, arguments)
     proxy = new_proxy(ObjectProxy._for_class(cls), session, name, arguments)  # noqa: SLF001
     if arguments:
         forwarding.call(proxy, CREATE, **arguments)
@@ -144,6 +146,16 @@ def usual_proxy(cls: Any, proxy_class: Callable[[str], Any]) -> Any:
         return proxy_class(cls.__name__)
     # `cls` may be a proxy class already, made by `proxy_for` or `concoord object`.
     return cls if hasattr(cls, "_open_client") else None
+
+
+def new_usual_proxy(proxy: Any, session: Any, name: Any, arguments: dict[str, Any]) -> Any:
+    """Create a proxy of a class that `usual_proxy` has returned."""
+    if "name" in arguments:
+        raise TypeError(
+            f"the proxy class {proxy.__name__} takes `name` as the name of its object: pass a name "
+            "to the constructor with concoord.create(proxy, name=...)"
+        )
+    return proxy(name=forwarding.name_text(name), session=session, **arguments)
 
 
 def new_proxy(proxy: type[P], session: Any, name: Any, arguments: dict[str, Any]) -> P:

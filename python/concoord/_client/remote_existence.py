@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, Any
 
 from concoord._base.block import open_block
-from concoord._base.interface import CREATE, ERASE, REMOVE
+from concoord._base.interface import CREATE, ERASE, HAS_CASCADE, REMOVE
 from concoord._client import class_identity
+from concoord._client.blocking import finish
 from concoord._client.object_names import ObjectNames
 from concoord._client.object_proxy import BaseObjectProxy, ObjectProxy, sendable
 from concoord._client.proxy import Proxy
+from concoord.exception import NoSuchMethodError, RefusedError
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -18,6 +21,9 @@ if TYPE_CHECKING:
 
 BLOCKING = Proxy, ObjectProxy
 """The proxies for threads."""
+
+CASCADE_POLL_SECONDS = 0.02
+"""The pause between two questions whether a cascade has ended."""
 
 
 def exists(proxy: object) -> bool | Coroutine[Any, Any, bool]:
@@ -63,10 +69,14 @@ async def _awaited(client: Client, method: str, args: Any, kwargs: Any) -> Any:
     return await call(await class_identity.resolved(client, is_awaited=True), method, args, kwargs)
 
 
-def remove(proxy: object, *, erase: bool) -> Any:
+def remove(proxy: object, *, erase: bool, wait: bool) -> Any:
     """Remove the object, and return whether it existed."""
     operation = ERASE if erase else REMOVE
     client, _ = proxy_parts(proxy)
+    if wait:
+        is_awaited = not isinstance(proxy, BLOCKING)
+        removal = _remove_with_cascade(client, operation, is_awaited=is_awaited)
+        return removal if is_awaited else finish(removal)
     if isinstance(proxy, BLOCKING):
         return client.call(operation)
     # Inside a transaction, add the removal now rather than in a coroutine. Otherwise it would be
@@ -74,6 +84,31 @@ def remove(proxy: object, *, erase: bool) -> Any:
     if (block := open_block()) is not None:
         return block.join(class_identity.hosted(client), REMOVE, (), {})
     return _awaited(client, operation, (), {})
+
+
+async def _remove_with_cascade(client: Client, operation: str, *, is_awaited: bool) -> Any:
+    """Remove an object, and ask the cluster until all descendants of the object are gone."""
+    # A guard protects the removal. The removal itself may end the guard's token.
+    unguarded = client.with_parts(None, None)
+
+    async def call(through: Client, method: str) -> Any:
+        return await _awaited(through, method, (), {}) if is_awaited else through.call(method)
+
+    try:
+        # Ask once beforehand, so that nothing is removed if the cluster can't answer.
+        await call(unguarded, HAS_CASCADE)
+    except NoSuchMethodError:
+        message = "remove(wait=True) needs cluster version 5: see `concoord status`, or omit wait"
+        raise RefusedError(message) from None
+    existed = await call(client, operation)
+    while await call(unguarded, HAS_CASCADE):
+        if is_awaited:
+            import asyncio  # other programs start faster without it
+
+            await asyncio.sleep(CASCADE_POLL_SECONDS)
+        else:
+            time.sleep(CASCADE_POLL_SECONDS)  # noqa: ASYNC251 - a thread runs this without a loop
+    return existed
 
 
 def proxy_parts(proxy: object) -> tuple[Client, str]:

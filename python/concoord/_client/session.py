@@ -27,6 +27,7 @@ from concoord._client.object_names import ObjectNames, _dotted_name, class_clien
 from concoord._client.session_batch import Batch
 from concoord._client.transaction import Transaction
 from concoord._concoord import Client
+from concoord._values.forwarding import NOT_GIVEN
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -141,7 +142,7 @@ class Session:
         """The number of the session in the cluster, or `None` if no session is open."""
         return self._client.health()[2]
 
-    def get(self, cls: type[T], /, name: ObjectName = "", **arguments: Any) -> T:
+    def get(self, cls: type[T], name: ObjectName = NOT_GIVEN, /, **arguments: Any) -> T:
         """Return the proxy of an object, which behaves like the object itself.
 
         >>> cart = db.get(Cart, "ada")
@@ -151,6 +152,9 @@ class Session:
         A name may also be an int or a UUID, which stands for its text. Further arguments are those
         of the constructor: they create the object now unless it exists. Without them, this makes no
         call. A built-in or ready-made class gets its usual proxy.
+
+        The keyword `name` is the name of the object, unless a positional name precedes it. So
+        `db.get(User, 1, name="Ada")` passes "Ada" to the constructor.
         """
         return cast("T", object_proxy.get(self, cls, name, arguments))
 
@@ -360,10 +364,12 @@ class AsyncSession(Session):
         return cls._of(lending_client(proxy, "", DEFAULT_TIMEOUT))
 
     @overload  # type: ignore[override]
-    def get(self, cls: type[A], /, name: ObjectName = "", **arguments: Any) -> A: ...
+    def get(self, cls: type[A], name: ObjectName = NOT_GIVEN, /, **arguments: Any) -> A: ...
     @overload
-    def get(self, cls: type[T], /, name: ObjectName = "", **arguments: Any) -> AwaitedProxy[T]: ...
-    def get(self, cls: type, /, name: ObjectName = "", **arguments: Any) -> Any:
+    def get(
+        self, cls: type[T], name: ObjectName = NOT_GIVEN, /, **arguments: Any
+    ) -> AwaitedProxy[T]: ...
+    def get(self, cls: type, name: ObjectName = NOT_GIVEN, /, **arguments: Any) -> Any:
         """Return the proxy of an object. `await` its calls and its attributes.
 
         With arguments, its first call creates the object unless it exists.

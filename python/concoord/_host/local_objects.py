@@ -40,6 +40,7 @@ from concoord._host.runtime.copies import copy, detached
 from concoord._host.state import pickling, sentinels
 from concoord._values import caller_warnings, forwarding
 from concoord._values.effort import call_budget
+from concoord._values.forwarding import NOT_GIVEN
 from concoord._values.in_process import InProcess
 from concoord._values.iterators import as_argument
 from concoord._values.kinds import adapter_of, check_argument
@@ -195,8 +196,10 @@ class LocalObjects:
         self._warned: set[str] = set()
         self._published: dict[Key, list[bytes]] = {}
 
-    def get(self, cls: type[T], /, name: ObjectName = "", **arguments: Any) -> T:
+    def get(self, cls: type[T], name: ObjectName = NOT_GIVEN, /, **arguments: Any) -> T:
         """Return a proxy of an object. With arguments, create it now unless it exists."""
+        if name is NOT_GIVEN:
+            name = arguments.pop("name", "")
         key = self._key(cls, name)
         if arguments and is_declared_explicit(cls):
             raise TypeError(f"objects of {key.class_name} need concoord.create(proxy, ...)")
@@ -350,6 +353,12 @@ class LocalObjects:
         """
         self._run(self._driver.end_session, [])
         self._raise_failure()
+
+    def _finish_cascade(self, key: Key) -> None:
+        """Run the steps that remove the remaining descendants of a removed object."""
+        with one_local_step:
+            while self._driver.has_cascade(key):
+                self._run(self._driver.wake, [])
 
     def _raise_failure(self) -> None:
         if self._failures:
@@ -572,9 +581,12 @@ class _Proxy(InProcess):
     def _concoord_remove(self) -> bool:
         return cast("bool", self._call(REMOVE))
 
-    def _concoord_erase(self) -> bool:
-        existed = cast("bool", self._call(ERASE))
-        self._objects._published.pop(self._key, None)  # noqa: SLF001 - the class is in this module
+    def _concoord_remove_with(self, *, erase: bool, wait: bool) -> bool:
+        existed = cast("bool", self._call(ERASE if erase else REMOVE))
+        if erase:
+            self._objects._published.pop(self._key, None)  # noqa: SLF001 - the class is in this module
+        if wait:
+            self._objects._finish_cascade(self._key)  # noqa: SLF001 - the class is in this module
         return existed
 
     def _concoord_send(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:

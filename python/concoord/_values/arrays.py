@@ -38,6 +38,16 @@ def is_number(value: Any) -> bool:
     return is_scalar and type(value) is value.dtype.type and value.dtype.name in ITEM_BYTES
 
 
+def is_integer(value: Any) -> bool:
+    """Return whether a value is a signed or unsigned integer of numpy."""
+    return is_number(value) and value.dtype.kind in "iu"
+
+
+def is_real(value: Any) -> bool:
+    """Return whether a value is a bool, an integer or a float of numpy, and so has an order."""
+    return is_number(value) and value.dtype.kind in "biuf"
+
+
 def array_fields(array: Any) -> dict[str, Any]:
     """Return the fields that are sent for an array. `data` is row-major and little-endian."""
     check_shape(list(array.shape))

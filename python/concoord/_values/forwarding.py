@@ -14,8 +14,9 @@ from __future__ import annotations
 
 import functools
 import uuid
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, SupportsIndex
 
+from concoord._base import rules
 from concoord._base.block import Placeholder, open_block
 from concoord._base.facets import (
     BINARY,
@@ -30,14 +31,24 @@ from concoord._base.facets import (
     reach_of,
 )
 from concoord._base.old_names import keep_old_name
-from concoord._values import own_copies
+from concoord._values import arrays, own_copies
 from concoord._values.frozen import frozen, frozen_callable
 from concoord._values.marks import Mark
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-ObjectName = str | int | uuid.UUID
+ObjectName = str | SupportsIndex | uuid.UUID
+"""The name of an object. `SupportsIndex` stands for an `int`, and for the integers of numpy."""
+
+
+class _NotGiven:
+    def __repr__(self) -> str:
+        return "..."
+
+
+NOT_GIVEN: Any = _NotGiven()
+"""The default of the name in `get`. Without a positional name, `get` uses the keyword `name`."""
 
 _SPECIAL = {"__bool__", "__str__", "__repr__"}
 """Operators that work on every Python object. Each kind of proxy defines them itself."""
@@ -71,7 +82,11 @@ def name_text(name: Any) -> Any:
     """Convert an integer or a UUID that names an object to text. Leave other values as they are."""
     if isinstance(name, int) and not isinstance(name, bool):
         return str(int(name))
-    return str(name) if isinstance(name, uuid.UUID) else name
+    if isinstance(name, uuid.UUID):
+        return str(name)
+    if type(name) is not str and rules.current.has_numpy_keys and arrays.is_integer(name):
+        return str(int(name))
+    return name
 
 
 def is_method(cls: type, name: str) -> bool:

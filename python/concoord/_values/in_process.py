@@ -5,6 +5,7 @@ from __future__ import annotations
 import abc
 from typing import Any
 
+from concoord._base import rules
 from concoord._values.forwarding import Forwarding
 
 
@@ -25,5 +26,12 @@ class InProcess(Forwarding, abc.ABC):
     def _concoord_remove(self) -> bool:
         """Remove the object, and return whether it existed."""
 
-    def _concoord_erase(self) -> bool:
-        raise RuntimeError("a method can't erase an object: remove it, and erase it from a job")
+    def _concoord_remove_with(self, *, erase: bool, wait: bool) -> bool:
+        """Do the work of `concoord.remove`. A method can use neither of its options."""
+        if wait and not rules.current.explains_waiting_removal:
+            raise TypeError("remove() got an unexpected keyword argument 'wait'")
+        if wait:
+            raise RuntimeError("a method can't wait for a cascade, which runs after it: omit wait")
+        if erase:
+            raise RuntimeError("a method can't erase an object: remove it, and erase it from a job")
+        return self._concoord_remove()

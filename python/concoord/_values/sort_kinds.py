@@ -8,6 +8,9 @@ import enum
 import uuid
 from typing import Any
 
+from concoord._base import rules
+from concoord._values import arrays
+
 INT_BITS_MAX = 8192
 """A larger integer is too large for a key, and slow to convert."""
 
@@ -55,6 +58,8 @@ def simplify(value: Any) -> tuple[Kind, bytes | int | decimal.Decimal]:
             return Kind.UUID, value.bytes
         case enum.Enum() if value._name_ in type(value).__members__:
             return Kind.MEMBER, value._name_.encode()
+        case _ if _has_numpy_keys() and arrays.is_real(value):
+            return Kind.NUMBER, _exact(value.item())
     message = (
         f"a key can't be of type {type(value).__name__}: use a str, bytes, a number, a date or "
         "time, a UUID, a member of an enum, or a tuple of these"
@@ -67,6 +72,12 @@ def local_microseconds(value: datetime.datetime | datetime.time) -> int:
     days = value.toordinal() if isinstance(value, datetime.datetime) else 0
     seconds = ((days * 24 + value.hour) * 60 + value.minute) * 60 + value.second
     return seconds * 1_000_000 + value.microsecond
+
+
+def _has_numpy_keys() -> bool:
+    # A worker creates and indexes the default object before it knows the cluster version. It then
+    # follows the rules of a version without indexes, in which no call can use a key.
+    return rules.current.has_numpy_keys or not rules.current.has_indexes
 
 
 def _moment(kinds: tuple[Kind, Kind], value: Any) -> tuple[Kind, int]:

@@ -35,6 +35,25 @@ class Cart:
         assert_type(concoord.one(Cart.by_owner, "ada"), Cart | None)
 
 
+@concoord.atomic
+class User:
+    def __init__(self, name: str) -> None:
+        self.notes = concoord.SortedDict[int, str]()
+        assert_type(self.notes.append(name), int)
+
+
+class Admin(User):
+    def ban(self) -> bool:
+        return concoord.remove(concoord.get(User, 1, name="Ada"))
+
+
+def in_bulk(db: concoord.Session) -> None:
+    with db.batch() as batch:
+        assert_type(db.get(Admin, 1, name="Ada").ban(), bool)
+    assert_type(batch, concoord.Batch)
+    assert_type(concoord.remove(db.get(User, name="1"), wait=True), bool)
+
+
 def with_threads(db: concoord.Session, objects: LocalObjects) -> None:
     cart = db.get(Cart, uuid.uuid4())
     assert_type(list(cart), list[str])

@@ -219,6 +219,11 @@ pub(super) fn read(
     }
     Some(match target(state, &state.catalog, objects, call) {
         Err(refusal) => Outcome::Refused(refusal),
+        // The cluster version lacks this operation, and a worker of version 1 could not answer it.
+        Ok(Target::Method(class)) if call.method == Operation::HasCascade.method() => {
+            let class = class.interface.class_name().into();
+            Outcome::Refused(Refusal::NoSuchMethod { class, method: call.method.clone() })
+        }
         Ok(Target::Method(class) | Target::Operation(Operation::Find, Some(class)))
             if class.is_hosted() =>
         {
@@ -400,7 +405,7 @@ fn hosted_step(state: &State, class: FoundClass<'_>, call: Call, lack: Option<La
 
 /// Whether an operation depends on which hosted objects exist. Only the worker knows that.
 fn needs_worker(state: &State, operation: Operation, class: Option<FoundClass<'_>>) -> bool {
-    if operation == Operation::Inspect {
+    if matches!(operation, Operation::Inspect | Operation::HasCascade) {
         return class.is_some_and(FoundClass::is_hosted);
     }
     let concerns_hosted = if matches!(
@@ -457,6 +462,9 @@ pub(super) fn hosted_read(state: &State, objects: &Objects, call: Call) -> Hoste
     let query = Operation::of(&call.method).filter(|it| *it != Operation::Find).map(|operation| {
         if operation == Operation::GetSchemas {
             return Query::Schemas;
+        }
+        if operation == Operation::HasCascade {
+            return Query::HasCascade;
         }
         if operation == Operation::ListClasses {
             return Query::Classes(queries::classes(state, objects));
@@ -665,6 +673,7 @@ fn query(
         (Operation::GetInterfaces, _) => Ok(state.catalog.interfaces().into_value()),
         (Operation::GetSchemas | Operation::ReadHistory, _) => Ok(Value::None),
         (Operation::ListHeldHosted | Operation::ListFailedTimers, _) => Ok(Value::List(Vec::new())),
+        (Operation::HasCascade, _) => Ok(false.into()),
         (Operation::Find, _) => {
             Err(Exception::builtin("LookupError", "only hosted classes have indexes"))
         }

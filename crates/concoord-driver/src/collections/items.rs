@@ -193,6 +193,16 @@ impl StoredItems {
         self.mapping(|mapping| mapping.last().to_vec())
     }
 
+    fn next_key(&self) -> u64 {
+        self.mapping(|mapping| mapping.next_key)
+    }
+
+    fn set_next_key(&self, key: u64) -> PyResult<()> {
+        self.check_changeable()?;
+        self.mapping(|mapping| mapping.next_key = key);
+        Ok(())
+    }
+
     fn has(&self, sort_key: &[u8]) -> bool {
         self.record(sort_key).is_some()
     }
@@ -291,7 +301,8 @@ impl StoredItems {
                 open.del_item(key)?;
             }
         }
-        let empty = Mapping::new(self.objects().unique_number(&self.object.key.class, 0));
+        let mut empty = Mapping::new(self.objects().unique_number(&self.object.key.class, 0));
+        empty.next_key = self.next_key();
         let old = self.mapping(|mapping| std::mem::replace(mapping, empty));
         mappings::drop_one(self.objects(), &self.object.key, &old);
         Ok(())

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use concoord_store::KeyRange;
+use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
@@ -88,7 +89,7 @@ impl ExtraRecords {
 
 /// What an object's record says about one of its `SortedDict`s, so that this is known without
 /// reading any item.
-#[derive(Clone, Default, FromPyObject, IntoPyObject)]
+#[derive(Clone, Default, FromPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct Mapping {
     /// Identifies the records of the items: their keys contain this id. Clearing the `SortedDict`
@@ -103,6 +104,31 @@ pub(crate) struct Mapping {
     /// The value of the *head record*, which names the attribute that holds this `SortedDict`;
     /// `None` if that record has not been written.
     head: Option<String>,
+    /// The least key that `SortedDict.append` may still use. The record omits a 0, so that a mapping
+    /// without appended items has the same record as in release 2.3.
+    #[pyo3(default)]
+    pub(crate) next_key: u64,
+}
+
+impl<'py> IntoPyObject<'py> for Mapping {
+    type Target = PyDict;
+    type Output = Bound<'py, PyDict>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        // The names must be interned: pickle writes a string only once if it is the same object, and
+        // the bytes of records must equal those of earlier releases.
+        let dict = PyDict::new(py);
+        dict.set_item(intern!(py, "id"), self.id)?;
+        dict.set_item(intern!(py, "length"), self.length)?;
+        dict.set_item(intern!(py, "first"), self.first)?;
+        dict.set_item(intern!(py, "last"), self.last)?;
+        dict.set_item(intern!(py, "head"), self.head)?;
+        if self.next_key > 0 {
+            dict.set_item(intern!(py, "next_key"), self.next_key)?;
+        }
+        Ok(dict)
+    }
 }
 
 impl Mapping {

@@ -18,7 +18,7 @@ use super::table::Objects;
 use crate::base::classes::Key;
 use crate::base::object::Object;
 use crate::formats::extra_records::Mapping;
-use crate::python::host::{Any, Item};
+use crate::python::host::{Any, Item, TakenItems};
 
 /// This bit is set in the number of each `SortedDict` that a migration creates, and in no other
 /// number.
@@ -36,7 +36,10 @@ pub(crate) fn adopt(
     for (number, value) in (first..).zip(created) {
         let mut mapping = Mapping::new(number);
         let head = item_key::head(&key.name, number);
-        for Item { sort_key, pair } in objects.host().take_items(value.py(), value, number)? {
+        let TakenItems { items, next_key } =
+            objects.host().take_items(value.py(), value, number)?;
+        mapping.next_key = next_key;
+        for Item { sort_key, pair } in items {
             let record = Pair::new(objects, &pair)?.dump(key)?;
             let record_key = [&*head, &sort_key].concat().into();
             objects.add_record(&key.class, record_key, object.version(), record);

@@ -125,6 +125,11 @@ pub(crate) fn with_unerased_removals<'a>(objects: &'a Objects, erased: &Class) -
     found
 }
 
+/// Whether an object was removed, and some of its descendants are still being removed.
+pub(crate) fn has_cascade(objects: &Objects, key: &Key) -> bool {
+    objects.headers().cascade(key).is_some() && !objects.exists(key)
+}
+
 fn is_being_erased(objects: &Objects, key: &Key) -> bool {
     objects.headers().cascade(key).is_some_and(|cascade| cascade.is_erasure)
 }

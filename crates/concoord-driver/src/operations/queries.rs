@@ -17,6 +17,7 @@ use crate::base::classes::{Class, HOLDERS_HOOK, Key};
 use crate::base::frames::Mode;
 use crate::formats::contents::Contents;
 use crate::objects::keys::{self, FAILED, LOCKED, LOST_CALL};
+use crate::objects::references;
 use crate::objects::set_aside::FailedLoad;
 use crate::objects::table::Objects;
 use crate::python::codec::Codec;
@@ -71,6 +72,9 @@ pub(crate) fn answer(
         Query::FailedTimers(after) => {
             let page = failed_timers(py, objects, after.as_ref())?;
             codec.outcome(py, page.into_bound_py_any(py))
+        }
+        Query::HasCascade => {
+            returned(&key.is_some_and(|key| references::has_cascade(objects, &key)).into())
         }
         Query::Schemas => codec.outcome(py, host.json_schemas(py)),
         Query::Classes(list) => returned(&with_counts(objects, list.clone()).to_value()),

@@ -106,7 +106,7 @@ python_class! {
         fn load_header(pickled: &[u8]) -> Any<'py>;
         fn dump_pair(pair: &Any<'py>, is_data_only: bool) -> PyBackedBytes;
         fn load_pair(pickled: &[u8]) -> Any<'py>;
-        fn take_items(mapping: &Any<'py>, number: u64) -> Vec<Item<'py>>;
+        fn take_items(mapping: &Any<'py>, number: u64) -> TakenItems<'py>;
         fn search(class: &str, kwargs: Option<&Bound<'py, PyDict>>) -> Any<'py>;
         fn collect_garbage();
 
@@ -204,6 +204,14 @@ impl ObjectWaits {
     pub(crate) fn clone_ref(&self, py: Python<'_>) -> Self {
         Self(self.0.clone_ref(py))
     }
+}
+
+/// The contents of a `SortedDict` that has no records yet.
+#[derive(FromPyObject)]
+pub(crate) struct TakenItems<'py> {
+    pub(crate) items: Vec<Item<'py>>,
+    /// The least key that `SortedDict.append` may still use.
+    pub(crate) next_key: u64,
 }
 
 /// The arguments of a call that came as JSON, converted to the types in the method's annotations.

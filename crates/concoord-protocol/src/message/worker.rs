@@ -280,6 +280,8 @@ pub enum Query {
     Held(Option<ObjectName>),
     /// The result of [`Operation::ListFailedTimers`].
     FailedTimers(Option<ObjectName>),
+    /// The result of [`Operation::HasCascade`].
+    HasCascade,
 }
 
 /// A part of a list of names.
@@ -382,7 +384,7 @@ impl HostedStep {
             return Some(object);
         }
         let has_many = matches!(self, Self::Transaction(..))
-            || matches!(self, Self::Query(_, query) if !matches!(**query, Query::Describe(..) | Query::State(..) | Query::Waits(..)));
+            || matches!(self, Self::Query(_, query) if !matches!(**query, Query::Describe(..) | Query::State(..) | Query::Waits(..) | Query::HasCascade));
         self.call().filter(|_| !has_many).map(|call| &call.object)
     }
 
@@ -395,7 +397,9 @@ impl HostedStep {
             | Self::WithoutCreation(MethodCall { object, .. }, _)
             | Self::Remove(object) => Some(object),
             Self::Query(call, query) => match **query {
-                Query::Describe(..) | Query::State(..) | Query::Waits(..) => Some(&mut call.object),
+                Query::Describe(..) | Query::State(..) | Query::Waits(..) | Query::HasCascade => {
+                    Some(&mut call.object)
+                }
                 Query::Names(..)
                 | Query::Classes(_)
                 | Query::Schemas

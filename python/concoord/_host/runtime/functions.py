@@ -15,6 +15,7 @@ from concoord._host.runtime import atomic_classes, copies, determinism, scope
 from concoord._host.runtime.callers import Caller
 from concoord._host.runtime.timers import add_timer, check_timer
 from concoord._values import caller_warnings, forwarding
+from concoord._values.forwarding import NOT_GIVEN
 from concoord._values.in_process import InProcess
 from concoord._values.iterators import as_argument, is_iterator
 from concoord._values.marks import Mark
@@ -120,13 +121,24 @@ def without_atomic(function: Any) -> Any:
     return function.__wrapped__ if function.__code__ is call_atomically.__code__ else function
 
 
-def get(cls: type[T], name: ObjectName = "", **arguments: Any) -> T:
+def get(cls: type[T] = NOT_GIVEN, name: ObjectName = NOT_GIVEN, /, **arguments: Any) -> T:
     """Return another hosted object, whose methods then run as part of the current call.
 
     An atomic method may call any method of it, and a read-only method only read-only ones.
     Arguments and results are copies. The first call that may change the object creates it. With
-    further arguments, it is created now unless it exists.
+    further arguments, it is created now unless it exists. The keyword `name` is one of them if it
+    follows a positional name.
     """
+    if cls is NOT_GIVEN:
+        if "cls" not in arguments:
+            raise TypeError("get() missing 1 required positional argument: 'cls'")
+        cls = arguments.pop("cls")
+    elif "cls" in arguments:
+        raise TypeError("get() got multiple values for argument 'cls'")
+    if name is NOT_GIVEN:
+        name = arguments.pop("name", "")
+    elif "name" in arguments and not rules.current.passes_name_to_constructor:
+        raise TypeError("get() got multiple values for argument 'name'")
     if not rules.current.has_facets and arguments:
         raise TypeError(f"get() got an unexpected keyword argument {next(iter(arguments))!r}")
     is_converted = type(name) is not str and rules.current.has_facets

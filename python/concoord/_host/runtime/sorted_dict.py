@@ -8,6 +8,7 @@ import bisect
 import contextlib
 import copy
 import itertools
+import operator
 import reprlib
 import sys
 from collections.abc import ItemsView, KeysView, MutableMapping, ValuesView
@@ -17,7 +18,7 @@ from concoord._base import rules
 from concoord._base.search import check_limit
 from concoord._concoord import sort_key
 from concoord._host.runtime import copies, key_kinds, scope
-from concoord._host.runtime.determinism import check_version_3
+from concoord._host.runtime.determinism import check_version_3, is_loading
 from concoord._host.runtime.zoned_keys import AWARE, as_stored
 from concoord._values import unsendable
 from concoord._values.sort_kinds import Kind
@@ -41,6 +42,9 @@ AFTER_NONE = bytes([Kind.NONE + 1])
 
 PAGE_MIN, PAGE_MAX = 16, 1024
 """A loop reads ever larger pages, since it may end early."""
+
+APPENDED_KEYS_MAX = 1 << 63
+"""The driver stores the next key of `append` in 64 bits."""
 
 NOT_COPIED = "a migration can move a stored SortedDict, but can't copy it"
 
@@ -208,6 +212,24 @@ class SortedDict(MutableMapping[K, V]):
         count = len(self) if limit is None else min(limit, len(self))
         return items_of(self).delete_range(view._start, view._stop, count)
 
+    def append(self: SortedDict[int, V], value: V, /) -> int:
+        """Add a value under a new number, which is greater than all keys. Return that number.
+
+        The numbers begin at 0. No number is returned twice, even if its item was deleted.
+        """
+        if not rules.current.appends_items and not is_loading():
+            raise AttributeError("SortedDict.append needs cluster version 5")
+        items = items_of(self)
+        key = items.next_key()
+        # Usually the last key is from the previous `append`, and no item has to be read.
+        if items.last() >= sort_key(key):
+            key = max(key, _after_greatest_key(self))
+        if key >= APPENDED_KEYS_MAX:
+            raise OverflowError("append needs keys below 2**63: assign this item with [] instead")
+        self[key] = value
+        items.set_next_key(key + 1)
+        return key
+
     def popitem(self, *, last: bool = True) -> tuple[K, V]:
         """Remove and return the item with the greatest key, or with the least one."""
         for key, value in self.items(reverse=last, limit=1):
@@ -221,7 +243,9 @@ class SortedDict(MutableMapping[K, V]):
 
     def copy(self) -> SortedDict[K, V]:
         """Return another mapping with the same items."""
-        return SortedDict(self.items())
+        copied = SortedDict(self.items())
+        _copy_next_key(self, copied)
+        return copied
 
     __copy__ = copy
 
@@ -229,6 +253,7 @@ class SortedDict(MutableMapping[K, V]):
         """Return another mapping with copies of the items."""
         copied = memo[id(self)] = SortedDict[K, V]()
         copied.update(copy.deepcopy(pair, memo) for pair in self.items())
+        _copy_next_key(self, copied)
         return copied
 
     def __getstate__(self) -> dict[str, Any]:
@@ -236,11 +261,17 @@ class SortedDict(MutableMapping[K, V]):
         copies.pickled_mappings += 1
         if self._place == MOVED:
             raise TypeError(NOT_COPIED)
-        return {"items": list(self.items())} if number_of(self) is None else {"number": self._place}
+        if number_of(self) is not None:
+            return {"number": self._place}
+        state: dict[str, Any] = {"items": list(self.items())}
+        # Omit a 0, so that a mapping without appended items has the same pickle as in release 2.3.
+        if next_key := items_of(self).next_key():
+            state["next_key"] = next_key
+        return state
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         """Take the result of `__getstate__`."""
-        self._place = state.get("number") or _Memory(state["items"])
+        self._place = state.get("number") or _Memory(state["items"], state.get("next_key", 0))
 
     @reprlib.recursive_repr()
     def __repr__(self) -> str:
@@ -332,9 +363,16 @@ class _Items(_View, ItemsView[Any, Any]):
 class _Memory:
     """The items of a mapping that no hosted object has. It has the methods of `StoredItems`."""
 
-    def __init__(self, pairs: Iterable[tuple[Any, Any]] = ()) -> None:
+    def __init__(self, pairs: Iterable[tuple[Any, Any]] = (), next_key: int = 0) -> None:
         self._pairs = {sort_key(pair[0]): pair for pair in pairs}
         self._order = sorted(self._pairs)
+        self._next_key = next_key
+
+    def next_key(self) -> int:
+        return self._next_key
+
+    def set_next_key(self, key: int) -> None:
+        self._next_key = key
 
     def length(self) -> int:
         return len(self._pairs)
@@ -412,6 +450,22 @@ def _checked(items: StoredItems | _Memory, key: object) -> bytes:
     if clash := items.clash(checked):
         key_kinds.warn(f"a key for a SortedDict of {scope.current.class_name}", clash)
     return checked
+
+
+def _after_greatest_key(mapping: SortedDict[Any, Any]) -> int:
+    """Return the integer after the greatest key, or 0 for an empty mapping."""
+    for greatest in mapping.keys(reverse=True, limit=1):
+        try:
+            return operator.index(greatest) + 1
+        except TypeError:
+            message = f"append needs integers as keys, but the greatest key is {greatest!r:.120}"
+            raise TypeError(f"{message}: assign this item with [] instead") from None
+    return 0
+
+
+def _copy_next_key(source: SortedDict[Any, Any], to: SortedDict[Any, Any]) -> None:
+    if next_key := items_of(source).next_key():
+        items_of(to).set_next_key(next_key)
 
 
 def _migrated_lengths() -> Mapping[object, int]:
@@ -504,12 +558,19 @@ class Item(NamedTuple):
     pair: Any
 
 
-def take_items(mapping: SortedDict[Any, Any], number: int) -> list[Item]:
+class TakenItems(NamedTuple):
+    """The contents of a mapping that has no records yet."""
+
+    items: list[Item]
+    next_key: int
+
+
+def take_items(mapping: SortedDict[Any, Any], number: int) -> TakenItems:
     """Give a mapping from `collecting` its number. Return its items in order."""
     items = items_of(mapping)
     mapping._place = number
     keys = items.scan(b"", END, is_reverse=False, count=items.length())
-    return [Item(key, items.get(key)) for key in keys]
+    return TakenItems([Item(key, items.get(key)) for key in keys], items.next_key())
 
 
 def _advice(value: object) -> str | None:

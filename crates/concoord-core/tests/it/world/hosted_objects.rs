@@ -125,9 +125,11 @@ impl HostedObjects {
                 let exists = self.names.contains(&name_of(object));
                 return if exists { described } else { missing }.clone();
             }
-            Query::Schemas | Query::State(..) | Query::Held(_) | Query::FailedTimers(_) => {
-                Value::None
-            }
+            Query::Schemas
+            | Query::State(..)
+            | Query::Held(_)
+            | Query::FailedTimers(_)
+            | Query::HasCascade => Value::None,
             Query::Classes(list) => {
                 let mut list = list.clone();
                 for class in list.classes.iter_mut().filter(|it| it.kind == ClassKind::Hosted) {
