@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from concoord._base.numbered_migrations import migration
     from concoord._base.search import Row
     from concoord._base.unrecorded import unrecorded
+    from concoord._client.editing import edit
     from concoord._client.event_readers import AsyncEvents, Event, Events
     from concoord._client.existence import create, exists, remove
     from concoord._client.guards import guarded_by
@@ -106,6 +107,7 @@ __all__ = [
     "decode",
     "distinct",
     "each",
+    "edit",
     "emit",
     "encode",
     "events",

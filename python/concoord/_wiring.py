@@ -42,6 +42,7 @@ _NAMES_FOR_METHODS = {
 }
 
 _NAMES_FOR_CLIENTS = {
+    "concoord._client.editing": ("edit",),
     "concoord._client.event_readers": ("AsyncEvents", "Event", "Events"),
     "concoord._client.guards": ("guarded_by",),
     "concoord._client.history_records": ("History", "HistoryCaller", "HistoryRecord"),

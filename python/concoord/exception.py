@@ -138,9 +138,9 @@ class QuotaError(RefusedError):
 
 
 class ConflictError(ConcoordError):
-    """A `compare_and_set` in a transaction has not found the expected value.
+    """An edit, or a `compare_and_set` in a transaction, has not found the expected value.
 
-    The transaction has no effect. Read the value again, and repeat it.
+    The edit or the transaction has no effect. Read the value again, and repeat it.
     """
 
 

@@ -112,12 +112,20 @@ def test_pickles_of_users_are_unchanged():
 
 
 @pytest.mark.parametrize(
-    ("call", "place"),
-    [(("keep_closure", 1), "self.kept.content"), (("remind",), "the arguments of a timer")],
+    ("call", "ending"),
+    [
+        (
+            ("keep_closure", 1),
+            "(in self.kept.content). To replace the value, run `concoord objects edit "
+            "-b ADDRESS_OR_FOLDER version4.Keeper '' kept.content.KEY:=null`",
+        ),
+        (("remind",), "(in the arguments of a timer)"),
+    ],
+    ids=["attribute", "timer"],
 )
-def test_failed_checkpoint_names_the_attribute_but_no_key(worker, call, place):
+def test_failed_checkpoint_names_the_attribute_but_no_key(worker, call, ending):
     worker.call(*call)
-    assert str(worker.checkpoint().error).endswith(f"(in {place})")
+    assert str(worker.checkpoint().error).endswith(ending)
 
 
 def test_stored_lambda_keeps_its_text_in_an_upgrade(shop):

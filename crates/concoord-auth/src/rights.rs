@@ -44,10 +44,13 @@ pub enum Right {
     /// Use attributes, properties, operators, generators and methods in C, as far as another right allows
     /// reading or calling. It allows nothing by itself.
     Attributes,
+    /// Replace any value in the state of the object, and see the old value. No other right includes
+    /// this one, and it includes no other.
+    Edit,
 }
 
 impl Right {
-    const ALL: [Self; 4] = [Self::Read, Self::Call, Self::Admin, Self::Attributes];
+    const ALL: [Self; 5] = [Self::Read, Self::Call, Self::Admin, Self::Attributes, Self::Edit];
 
     /// The name, as in texts of tokens and as an option of `concoord key client`.
     #[must_use]
@@ -57,11 +60,15 @@ impl Right {
             Self::Call => "call",
             Self::Admin => "admin",
             Self::Attributes => "attributes",
+            Self::Edit => "edit",
         }
     }
 
     fn includes(self, other: Self) -> bool {
-        if self == Self::Attributes { other == self } else { self >= other }
+        match self {
+            Self::Read | Self::Call | Self::Admin => self >= other,
+            Self::Attributes | Self::Edit => other == self,
+        }
     }
 
     pub(crate) fn from_name(name: &str) -> Option<Self> {
@@ -361,8 +368,16 @@ mod tests {
             .with(Right::Read, "*".parse().unwrap())
             .with(Right::Admin, "hits".parse().unwrap());
         let allows = |object| Right::ALL.map(|right| rights.allows(right, "C", object, "m"));
-        assert_eq!(allows("hits"), [true, true, true, false]);
-        assert_eq!(allows("misses"), [true, false, false, false]);
+        assert_eq!(allows("hits"), [true, true, true, false, false]);
+        assert_eq!(allows("misses"), [true, false, false, false, false]);
+    }
+
+    #[test]
+    fn right_to_edit_includes_no_other_right() {
+        let rights = Rights::default().with(Right::Edit, "*".parse().unwrap());
+        let allowed = Right::ALL.into_iter().filter(|it| rights.allows(*it, "C", "a", "m"));
+        assert!(allowed.eq([Right::Edit]));
+        assert!(!rights.allows_class("C"));
     }
 
     #[test]
@@ -370,7 +385,7 @@ mod tests {
         let rights = Rights::default().with(Right::Attributes, "*".parse().unwrap());
         assert_eq!(
             Right::ALL.map(|it| rights.allows(it, "C", "a", "m")),
-            [false, false, false, true]
+            [false, false, false, true, false]
         );
         assert!(!rights.allows_all(Right::Read));
         assert!(!rights.allows_class("C"));

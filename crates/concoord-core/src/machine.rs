@@ -19,6 +19,7 @@ mod calls;
 pub(crate) mod catalog;
 mod containment;
 pub(crate) mod directory;
+mod edits;
 mod encoding;
 pub(crate) mod event_state;
 mod guards;

@@ -7,6 +7,7 @@
 
 mod atomic;
 pub(crate) mod client_call;
+mod edits;
 pub(crate) mod functions;
 mod inner_calls;
 pub(crate) mod method_ends;

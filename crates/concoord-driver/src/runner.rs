@@ -12,6 +12,7 @@
 mod before_image;
 mod context;
 pub(crate) mod duties;
+mod edit_image;
 mod nesting;
 mod new_cascades;
 mod notes;

@@ -268,6 +268,8 @@ pub enum Access {
     Reset,
     /// The call reads the state of its object, including what no method returns.
     Inspect,
+    /// The call replaces values in the state of its object, without a method.
+    Edit,
     /// The call lists the objects of the cluster.
     List,
     /// The call revokes tokens.

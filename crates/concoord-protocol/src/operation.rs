@@ -85,6 +85,9 @@ pub enum Operation {
     ResetClock,
     /// Returns whether the object was removed, and its children are still being removed. It needs version 5.
     HasCascade,
+    /// Replaces the values at paths in a hosted object. `docs/internals/wire.md` has the arguments.
+    /// It needs version 5.
+    Edit,
 }
 
 impl Operation {
@@ -117,6 +120,7 @@ impl Operation {
         Self::Restore,
         Self::ResetClock,
         Self::HasCascade,
+        Self::Edit,
     ];
 
     /// Returns the operation with this method name; `None` for a method of a class.
@@ -160,6 +164,7 @@ impl Operation {
             Self::Restore => "__concoordrestore__",
             Self::ResetClock => "__concoordresetclock__",
             Self::HasCascade => "__concoordhascascade__",
+            Self::Edit => "__concoordedit__",
         }
     }
 
@@ -171,7 +176,7 @@ impl Operation {
             Version::V2
         } else if matches!(self, Self::ResetClock) {
             Version::V4
-        } else if matches!(self, Self::HasCascade) {
+        } else if matches!(self, Self::HasCascade | Self::Edit) {
             Version::V5
         } else if self as u8 >= Self::Block as u8 {
             Version::V3
@@ -199,6 +204,7 @@ impl Operation {
                 | Self::Erase
                 | Self::Restore
                 | Self::ResetClock
+                | Self::Edit
         )
     }
 
@@ -219,6 +225,7 @@ impl Operation {
                 | Self::Erase
                 | Self::Restore
                 | Self::HasCascade
+                | Self::Edit
         )
     }
 
@@ -253,6 +260,7 @@ impl Operation {
             Self::Remove | Self::Erase | Self::RetryTimers | Self::DeleteTimers => Access::Reset,
             Self::Block | Self::Unblock | Self::ListFailedTimers => Access::Operate,
             Self::Inspect | Self::HasCascade => Access::Inspect,
+            Self::Edit => Access::Edit,
             Self::ListObjects | Self::ListHeld | Self::ListHeldHosted | Self::ListClasses => {
                 Access::List
             }

@@ -77,7 +77,10 @@ pub fn check_call(count: usize, class: &str, method: &str) -> Result<(), Flaw> {
 pub fn check_method(method: &str) -> Result<(), Flaw> {
     let is_allowed = is_callable(method)
         || Facet::of(method).is_some()
-        || matches!(Operation::of(method), Some(Operation::Create | Operation::Remove));
+        || matches!(
+            Operation::of(method),
+            Some(Operation::Create | Operation::Remove | Operation::Edit)
+        );
     if is_allowed { Ok(()) } else { Err(Flaw::Reserved(method.into())) }
 }
 
@@ -285,12 +288,12 @@ mod tests {
     }
 
     #[test]
-    fn only_creation_removal_and_restore_are_operations_of_a_transaction() {
+    fn only_creation_removal_restore_and_edit_are_operations_of_a_transaction() {
         let allowed = |method: &str| calls(&transaction(vec![of_method(method)])).is_ok();
         let operations = Operation::ALL.into_iter().filter(|it| allowed(it.method()));
         assert_eq!(
             operations.collect::<Vec<_>>(),
-            [Operation::Create, Operation::Remove, Operation::Restore]
+            [Operation::Create, Operation::Remove, Operation::Restore, Operation::Edit]
         );
         assert!(check_call(0, "", Operation::Restore.method()).is_err());
         assert!(!["_private", "__class__", "__concoordlost__", ""].into_iter().any(allowed));

@@ -31,6 +31,8 @@ HAS_CASCADE = "__concoordhascascade__"
 """The method that says whether the children of a removed object are still being removed."""
 FIND = "__concoordfind__"
 """The method that searches an index."""
+EDIT = "__concoordedit__"
+"""The method that replaces values at paths."""
 
 READ_ONLY = "__concoord_readonly__"
 ATOMIC = "__concoord_atomic__"

@@ -116,6 +116,8 @@ class Rules:
     """The numbers of numpy are keys, and its integers are names of objects."""
     explains_waiting_removal: bool = True
     """`concoord.remove(wait=True)` says why a method can't use that option."""
+    has_edits: bool = True
+    """An operator can replace the values at paths in an object, with `concoord.edit`."""
 
 
 LATEST = Rules()
@@ -126,6 +128,7 @@ VERSION_4 = dataclasses.replace(
     passes_name_to_constructor=False,
     has_numpy_keys=False,
     explains_waiting_removal=False,
+    has_edits=False,
 )
 VERSION_3 = dataclasses.replace(
     VERSION_4,

@@ -76,6 +76,11 @@ def fit_local(
     return _map(hosted, method, given, convert)
 
 
+def fit_value(value: Any, cls: type, title: str) -> Any:
+    """As `fit`, for one value that should be of a class. `title` names the value in a warning."""
+    return _fitted(value, _Place(title, cls))
+
+
 def _map(
     hosted: HostedClass, method: str, given: Arguments, convert: Callable[[Any, _Place], Any]
 ) -> Arguments:

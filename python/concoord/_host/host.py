@@ -66,6 +66,8 @@ if TYPE_CHECKING:
     from concoord._host.code.classes import Classes, HostedClass
     from concoord._host.code.installed import Installed
     from concoord._host.code.renames import Renames
+    from concoord._host.editing.edits import Edited
+    from concoord._host.editing.replacing import Replaced
     from concoord._host.migration.pages import MigratedPage, StoredPage, Upgrade
     from concoord.exception import UnblockingReturn
 
@@ -448,6 +450,33 @@ class Host:
                 classes = {name: hosted.cls for name, hosted in self.hosted.items()}
                 self._json_by_rule[rule] = JsonMethods(classes)
         return self._json_by_rule[rule]
+
+    # The next three methods import `editing` late, so that workers start faster.
+
+    def edit(
+        self,
+        cls: type,
+        name: str,
+        instance: Any,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any] | None,
+    ) -> Edited:
+        """Replace values of an object (the operation `Edit`). A missing object has no instance."""
+        from concoord._host.editing import edits
+
+        return edits.edit(cls, name, instance, args, kwargs)
+
+    def undo_edit(self, instance: Any, replaced: list[Replaced]) -> None:
+        """Put back the values that `edit` has replaced."""
+        from concoord._host.editing import replacing
+
+        replacing.put_back(instance, replaced)
+
+    def advise_edit(self, class_name: str, name: str, instance: Any, attribute: str | None) -> str:
+        """Return the advice for an object whose `attribute` can't be pickled. It may be empty."""
+        from concoord._host.editing import advice
+
+        return advice.for_unpicklable(class_name, name, instance, attribute)
 
     # Only an upgrade calls the next four methods. They import `migration` late, so that other
     # workers start faster.

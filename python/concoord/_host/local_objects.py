@@ -19,6 +19,7 @@ from concoord._base.duration import Duration, with_units
 from concoord._base.index import AN_INDEX, Index
 from concoord._base.interface import (
     CREATE,
+    EDIT,
     ERASE,
     FIND,
     REMOVE,
@@ -588,6 +589,9 @@ class _Proxy(InProcess):
         if wait:
             self._objects._finish_cascade(self._key)  # noqa: SLF001 - the class is in this module
         return existed
+
+    def _concoord_edit(self, arguments: dict[str, Any]) -> Any:
+        return self._call(EDIT, **arguments)
 
     def _concoord_send(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         kwargs = {name: as_argument(it) for name, it in kwargs.items()}

@@ -1,4 +1,4 @@
-"""What `exists`, `create` and `remove` need of an object that is in this process."""
+"""What `exists`, `create`, `remove` and `edit` need of an object that is in this process."""
 
 from __future__ import annotations
 
@@ -35,3 +35,6 @@ class InProcess(Forwarding, abc.ABC):
         if erase:
             raise RuntimeError("a method can't erase an object: remove it, and erase it from a job")
         return self._concoord_remove()
+
+    def _concoord_edit(self, arguments: dict[str, Any]) -> Any:
+        raise RuntimeError("a method can't edit an object: call a method of that object")

@@ -233,7 +233,10 @@ async fn serve(
 fn create_key_and_token(path: &Path) -> Result<Token, Failure> {
     let keys = KeyStore::load_or_create(path)?;
     let all = || "*".parse().expect("a valid pattern");
-    let rights = Rights::default().with(Right::Admin, all()).with(Right::Attributes, all());
+    let rights = Rights::default()
+        .with(Right::Admin, all())
+        .with(Right::Attributes, all())
+        .with(Right::Edit, all());
     let identity = Identity::Client { name: "dev".into(), rights, issued: None, until: None };
     Token::sign(keys.ring().primary(), &identity).map_err(Failure::failed)
 }

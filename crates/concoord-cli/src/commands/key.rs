@@ -93,6 +93,9 @@ pub(crate) struct NewToken {
     /// With --read or --call, also allow attributes, properties, operators, generators and methods in C; may be repeated
     #[arg(long, value_name = "PATTERN")]
     attributes: Vec<Pattern>,
+    /// Allow replacing any value in the state of objects, also private ones, and seeing the old value; may be repeated
+    #[arg(long, value_name = "PATTERN")]
+    edit: Vec<Pattern>,
     /// Allow reading the keys of etcd's API that start with this; may be repeated
     #[arg(long, value_name = "PREFIX", value_parser = key_prefix)]
     read_keys: Vec<String>,
@@ -176,6 +179,7 @@ fn create_token(options: &NewToken, compat: Compat) -> Result<(), Failure> {
         call,
         admin,
         attributes,
+        edit,
         read_keys,
         write_keys,
         expires,
@@ -188,12 +192,16 @@ fn create_token(options: &NewToken, compat: Compat) -> Result<(), Failure> {
     if !attributes.is_empty() {
         note("Note: replicas before release 2.3 refuse a token with --attributes.");
     }
+    if !edit.is_empty() {
+        note("Note: replicas before release 2.4 refuse a token with --edit.");
+    }
     let mut rights = Rights::default();
     for (right, patterns) in [
         (Right::Read, read),
         (Right::Call, call),
         (Right::Admin, admin),
         (Right::Attributes, attributes),
+        (Right::Edit, edit),
     ] {
         for pattern in patterns {
             if let Some(meaning) = unexpected_meaning(&pattern.to_string()) {

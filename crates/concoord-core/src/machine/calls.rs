@@ -26,7 +26,7 @@ use super::objects::Objects;
 use super::session::Admission;
 use super::state::State;
 use super::{
-    argument_order, blocking, guards, queries, quota_rules, transactions, upgrade_steps,
+    argument_order, blocking, edits, guards, queries, quota_rules, transactions, upgrade_steps,
     watch_calls,
 };
 use crate::old_versions::machine as version1;
@@ -85,7 +85,8 @@ fn run(
         }
     };
     match target {
-        Target::Method(class) | Target::Operation(Operation::Create, Some(class))
+        Target::Method(class)
+        | Target::Operation(Operation::Create | Operation::Edit, Some(class))
             if class.is_hosted() =>
         {
             host(at, steps, class, call, lack);
@@ -279,6 +280,9 @@ fn check<'a>(
                 .or_else(|| quota_rules::check(state, objects, class, call))
                 .map_or(Ok(target), Err)
         }
+        Target::Operation(Operation::Edit, Some(class)) => {
+            edits::refusal(state, objects, class, call).map_or(Ok(target), Err)
+        }
         Target::Operation(..) => Ok(target),
     }
 }
@@ -369,6 +373,7 @@ fn host(
     }
     // During the pause of an upgrade, either version may run the call, so the worker checks the method instead.
     if !is_create
+        && operation_of(at.state, &call) != Some(Operation::Edit)
         && !at.state.is_paused()
         && let Err(refusal) = check_method(class, &call.method).map_err(Outcome::Refused)
     {

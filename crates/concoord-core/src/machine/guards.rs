@@ -22,7 +22,8 @@ pub(super) fn check(state: &State, objects: &Objects, call: &Call) -> Result<(),
         return if is_valid { Ok(()) } else { Err(Outcome::Refused(guard.refusal())) };
     }
     let class = state.catalog.find(&call.object.class, objects.classes(), state.view.version);
-    let is_method = Operation::of(&call.method).is_none_or(|it| it == Operation::Create);
+    let is_method = Operation::of(&call.method)
+        .is_none_or(|it| matches!(it, Operation::Create | Operation::Edit));
     // An unknown class has its own error.
     if is_method && class.is_none_or(FoundClass::is_hosted) {
         return Ok(());

@@ -41,7 +41,10 @@ impl Applying<'_> {
         let mut act = Act::call(class.name(), &call.object.name, &call.method);
         let may_change = match Operation::of(&call.method) {
             Some(operation) => {
-                matches!(operation, Operation::Create | Operation::Remove | Operation::Erase)
+                matches!(
+                    operation,
+                    Operation::Create | Operation::Remove | Operation::Erase | Operation::Edit
+                )
             }
             None => !class.interface.is_read_only(&call.method),
         };

@@ -39,6 +39,14 @@ pub(super) fn plan<'a>(
     check: impl Fn(&Call) -> Result<FoundClass<'a>, Outcome>,
 ) -> Result<Plan<'a>, Outcome> {
     let calls = transaction::calls(call).map_err(Outcome::Refused)?;
+    // A replica of release 2.3 can't read the calls of a transaction with an edit.
+    let edit = Operation::Edit;
+    if state.view.version < edit.first_version()
+        && calls.iter().any(|it| it.method == edit.method())
+    {
+        let flaw = Flaw::Reserved(edit.method().into());
+        return Err(Outcome::Refused(Refusal::Malformed(flaw.to_string())));
+    }
     let restore = Operation::Restore.method();
     // A replica of release 2.2 refuses such a transaction here, and has not checked the rights for it.
     let may_restore = state.view.version >= Version::V4 && state.client_name(call).is_empty();

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use concoord_protocol::call::{Call, CallId, Caller, Outcome, Refusal};
 use concoord_protocol::code::Migration;
+use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{
     Arguments, Collection, EncodedArguments, Exception, SizeLimit, Value, ValueError, ValueWriter,
 };
@@ -96,7 +97,8 @@ pub(super) fn notify_call(at: &mut Applying<'_>, object: ObjectId, call: &Call) 
     }
 }
 
-/// Returns a call of an unrecorded method without its arguments, and `None` for any other call.
+/// Returns an edit or a call of an unrecorded method without its arguments, and `None` for any other
+/// call. An edit may contain private attributes, which the right to watch does not cover.
 pub(super) fn without_secrets(state: &State, class: &str, call: &Call) -> Option<Call> {
     // The new code may run a call that waits for an upgrade.
     let is_marked_soon = state.upgrade.as_ref().filter(|it| it.is_paused).is_some_and(|upgrade| {
@@ -104,8 +106,10 @@ pub(super) fn without_secrets(state: &State, class: &str, call: &Call) -> Option
         let class = changes.renamed.get(class).map_or(class, String::as_str);
         code.fingerprint.is_unrecorded(class, &call.method)
     });
+    let edit = Operation::Edit;
+    let is_edit = call.method == edit.method() && state.view.version >= edit.first_version();
     let is_marked = state.catalog.code.fingerprint.is_unrecorded(class, &call.method);
-    (state.has_history() && (is_marked || is_marked_soon))
+    (is_edit || state.has_history() && (is_marked || is_marked_soon))
         .then(|| Call { method: call.method.clone(), ..Call::default() })
 }
 

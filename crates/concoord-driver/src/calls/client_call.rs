@@ -20,7 +20,7 @@ use concoord_protocol::value::may_have_instances;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 
-use super::{method_ends, methods};
+use super::{edits, method_ends, methods};
 use crate::base::classes::{Key, Method};
 use crate::base::frames::{Frame, Mode};
 use crate::base::object::Object;
@@ -149,6 +149,10 @@ impl<'a, 'py> ClientCall<'a, 'py> {
                 return self.end_failed_timers(object, None);
             }
             Some(Operation::Restore) if has_repairs => return self.restore(frame, object),
+            Some(Operation::Edit) if runner.rules().has_edits => {
+                let result = edits::run(runner, frame, object, &self.codec.arguments(py, call)?);
+                return Ok(Returned { result, wants_json: false });
+            }
             _ => {}
         }
         if call.method == INIT {

@@ -50,7 +50,10 @@ fn run_call(client_call: &ClientCall<'_, '_>, part: &HostedStep) -> Reply {
     let reply = match key {
         Ok(key) => {
             let access = access(client_call, &key);
-            client_call.run_as(Kind::TransactionCall, part, &key, access)
+            // An edit prepares its own undo, so the runner need not copy the object.
+            let is_edit = call.method == Operation::Edit.method();
+            let kind = if is_edit { Kind::Call } else { Kind::TransactionCall };
+            client_call.run_as(kind, part, &key, access)
         }
         Err(error) => client_call.fail(error.into()),
     };

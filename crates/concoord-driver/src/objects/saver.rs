@@ -597,7 +597,21 @@ fn failure(py: Python<'_>, objects: &Objects, object: &Object, error: &PyErr) ->
         let contents = object.contents(py).ok()??;
         key.class.format.unpicklable_attribute(py, &key.name, &contents).ok()?
     });
-    let place = attribute.map(|it| format!(" (in {it})")).unwrap_or_default();
+    let place = attribute.as_ref().map(|it| format!(" (in {it})")).unwrap_or_default();
     let reason = describe(py, error);
-    Unsaved::Failed(format!("{} can't be pickled: {reason}{place}", key.described(py)))
+    let mut text = format!("{} can't be pickled: {reason}{place}", key.described(py));
+    let instance = object.instance(py);
+    if objects.rules().has_edits
+        && let Ok(advice) = objects.host().advise_edit(
+            py,
+            &key.class.name,
+            &key.name,
+            instance,
+            attribute.as_deref(),
+        )
+        && !advice.is_empty()
+    {
+        text = format!("{text}. {advice}");
+    }
+    Unsaved::Failed(text)
 }

@@ -110,6 +110,10 @@ python_class! {
         fn search(class: &str, kwargs: Option<&Bound<'py, PyDict>>) -> Any<'py>;
         fn collect_garbage();
 
+        fn edit(cls: &Py<PyAny>, name: &str, instance: Option<Any<'py>>, args: &Bound<'py, PyTuple>, kwargs: Option<&Bound<'py, PyDict>>) -> Edited<'py>;
+        fn undo_edit(instance: &Any<'py>, replaced: &Py<PyAny>);
+        fn advise_edit(class: &str, name: &str, instance: Option<Any<'py>>, attribute: Option<&str>) -> String;
+
         fn json_arguments(class: &str, method: &str, args: &Bound<'py, PyTuple>, kwargs: Option<&Bound<'py, PyDict>>) -> JsonArguments<'py>;
         fn json_result(result: &Any<'py>) -> Any<'py>;
         fn json_schemas() -> Any<'py>;
@@ -221,6 +225,13 @@ pub(crate) struct JsonArguments<'py> {
     pub(crate) kwargs: Option<Bound<'py, PyDict>>,
     /// Whether the client wants the result in plain JSON.
     pub(crate) wants_json: bool,
+}
+
+/// The result of an edit, and the old values for its undo.
+#[derive(FromPyObject)]
+pub(crate) struct Edited<'py> {
+    pub(crate) result: Any<'py>,
+    pub(crate) replaced: Py<PyAny>,
 }
 
 /// The contents of an object that exists only in Python's memory, and has no record yet.
@@ -362,6 +373,7 @@ pub(crate) struct Rules {
     pub(crate) puts_items_away: bool,
     pub(crate) restores_in_parts: bool,
     pub(crate) sends_common_values: bool,
+    pub(crate) has_edits: bool,
 }
 
 impl Rules {

@@ -10,7 +10,7 @@ use concoord_protocol::unit::UnitKind;
 /// The kinds of units: the reasons for which code of a user runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// A client's call that is in the log, and is not part of a transaction.
+    /// A client's call that is in the log, and is not part of a transaction. Also any edit.
     Call,
     /// A call within a transaction.
     TransactionCall,

@@ -7,6 +7,7 @@ use foldhash::fast::RandomState;
 use indexmap::IndexMap;
 
 use super::before_image::{BeforeImage, ItemImage};
+use super::edit_image::EditImage;
 use crate::base::classes::Key;
 use crate::python::cells::Exclusive;
 
@@ -34,7 +35,15 @@ struct State {
 
 struct Savepoint {
     owner: Owner,
-    images: Images,
+    saved: Saved,
+}
+
+/// What a savepoint needs to undo the changes of objects.
+#[derive(Default)]
+pub(super) struct Saved {
+    pub(super) images: Images,
+    /// The edits, the oldest first. An edit is listed only if `images` did not have its object yet.
+    pub(super) edits: Vec<EditImage>,
 }
 
 /// An object that was created implicitly for the call of an atomic method. If that method fails,
@@ -62,24 +71,31 @@ impl Savepoints {
     }
 
     pub(super) fn push(&self, owner: Owner) {
-        self.0.with(|state| state.stack.push(Savepoint { owner, images: Images::default() }));
+        self.0.with(|state| state.stack.push(Savepoint { owner, saved: Saved::default() }));
     }
 
-    pub(super) fn pop(&self) -> Images {
-        self.0.with(|state| state.stack.pop().expect("a savepoint is open").images)
+    pub(super) fn pop(&self) -> Saved {
+        self.0.with(|state| state.stack.pop().expect("a savepoint is open").saved)
     }
 
     /// Whether the innermost savepoint still needs a before image of this object: a copy of its
     /// state for an undo. False if no savepoint is open.
     pub(super) fn needs(&self, key: &Key) -> bool {
-        self.0.with(|state| state.stack.last().is_some_and(|it| !it.images.contains_key(key)))
+        self.0.with(|state| state.stack.last().is_some_and(|it| !it.saved.images.contains_key(key)))
     }
 
     /// Adds the before image of an object (its copy for an undo) to the innermost savepoint, which
     /// must not have one yet.
     pub(super) fn add(&self, key: Key, image: BeforeImage) {
         self.0.with(|state| {
-            state.stack.last_mut().expect("a savepoint is open").images.insert(key, image)
+            state.stack.last_mut().expect("a savepoint is open").saved.images.insert(key, image)
+        });
+    }
+
+    /// Adds an edit to the innermost savepoint, which must have no before image of the object yet.
+    pub(super) fn add_edit(&self, edit: EditImage) {
+        self.0.with(|state| {
+            state.stack.last_mut().expect("a savepoint is open").saved.edits.push(edit);
         });
     }
 
@@ -118,7 +134,7 @@ impl Savepoints {
 
 impl State {
     fn images_of(&mut self, key: &Key) -> impl Iterator<Item = &mut BeforeImage> {
-        self.stack.iter_mut().filter_map(move |savepoint| savepoint.images.get_mut(key))
+        self.stack.iter_mut().filter_map(move |savepoint| savepoint.saved.images.get_mut(key))
     }
 
     fn owners(&self) -> impl DoubleEndedIterator<Item = Owner> {

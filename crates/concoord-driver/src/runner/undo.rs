@@ -11,6 +11,9 @@
 //! 4. When a savepoint ends, with or without an undo, the surrounding savepoint takes over the
 //!    images of the objects for which it has none yet.
 //!
+//! An edit needs no before image. The savepoint [keeps the replaced values](super::edit_image)
+//! instead.
+//!
 //! A crash needs no undo: the cluster skips the whole unit, and the next worker never runs it.
 
 use std::sync::Arc;
@@ -21,7 +24,8 @@ use pyo3::prelude::*;
 
 use super::Runner;
 use super::before_image::BeforeImage;
-use super::savepoints::{Images, Owner};
+use super::edit_image::EditImage;
+use super::savepoints::{Owner, Saved};
 use crate::base::classes::Key;
 use crate::base::object::Object;
 use crate::objects::index_entries;
@@ -93,12 +97,17 @@ pub(crate) fn with_savepoint<T>(
         Err(cause) if is_undone => Copies::of(py, runner, cause),
         Ok(_) | Err(_) => Ok(None),
     };
-    let images = savepoints.pop();
+    let saved = savepoints.pop();
     assert_eq!(savepoints.depth(), depth, "inner savepoints end first");
-    if is_undone && let Err(error) = copies.and_then(|it| undo(py, runner, &images, &before, it)) {
+    if is_undone && let Err(error) = copies.and_then(|it| undo(py, runner, &saved, &before, it)) {
         runner.host().fail_undo(py, &exception(py, &error))?;
     }
-    for (key, image) in images {
+    for edit in saved.edits {
+        if savepoints.needs(edit.key()) {
+            savepoints.add_edit(edit);
+        }
+    }
+    for (key, image) in saved.images {
         if savepoints.needs(&key) {
             savepoints.add(key, image);
         }
@@ -134,6 +143,13 @@ pub(crate) fn prepare(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> 
     runner.activity.add_undo(&object.key, start.elapsed());
     runner.savepoints.add(object.key.clone(), image);
     Ok(())
+}
+
+/// Makes an edit undoable, which has just `replaced` values of an object.
+pub(crate) fn add_edit(runner: &Runner, object: &Arc<Object>, replaced: Py<PyAny>) {
+    if runner.savepoints.needs(&object.key) {
+        runner.savepoints.add_edit(EditImage::new(object, replaced));
+    }
 }
 
 /// How much of an object an undo can restore: everything, or everything except the values that only
@@ -200,7 +216,7 @@ fn no_image(py: Python<'_>, runner: &Runner, object: &Object, reason: PyErr) -> 
 fn undo(
     py: Python<'_>,
     runner: &Runner,
-    images: &Images,
+    Saved { images, edits }: &Saved,
     before: &Effects,
     copies: Option<Copies<'_>>,
 ) -> PyResult<()> {
@@ -208,6 +224,10 @@ fn undo(
     runner.woken.collect(py, host)?;
     for (key, image) in images {
         runner.frames().isolate(key, || image.restore(py, &runner.objects))?;
+    }
+    // Each of these edits came before the image of its object was taken.
+    for edit in edits.iter().rev() {
+        runner.frames().isolate(edit.key(), || edit.restore(py, &runner.objects))?;
     }
     if let Some(Copies { exception, parts }) = copies {
         host.replace_parts(py, &exception, &parts)?;

@@ -164,6 +164,7 @@ impl Authorizer {
             Access::Reset | Access::Inspect => {
                 self.check_right(Right::Admin, &call.object, &call.method)?;
             }
+            Access::Edit => self.check_right(Right::Edit, &call.object, &call.method)?,
             Access::List if call.method == Operation::ListObjects.method() => {
                 self.check_search(call)?;
             }

@@ -82,6 +82,8 @@ struct ConnectedClient {
     calls: OpenCalls,
     /// The queries of the history that the core has not confirmed yet, by their sequence numbers.
     queries: RefCell<BTreeMap<u64, Query>>,
+    /// Whether the audit log has an edit of this connection already.
+    has_edited: Cell<bool>,
 }
 
 impl ConnectedClient {
@@ -157,6 +159,7 @@ impl Clients {
             version: hello.versions.max,
             calls: OpenCalls::default(),
             queries: RefCell::default(),
+            has_edited: Cell::new(false),
         });
         self.connections.borrow_mut().insert(id, Rc::clone(&client));
         usage.connections.update(|count| count + 1);
@@ -304,7 +307,7 @@ impl Clients {
                 }
             }
             Request::Call(call) if call.method.starts_with("__concoord") => {
-                self.audit_call(identity, *source, call);
+                self.audit_call(client, call);
             }
             Request::Call(call) => self.metrics.call_received(call, calls),
             _ => {}
@@ -345,8 +348,10 @@ impl Clients {
         Ok(())
     }
 
-    /// Records calls that reset an object, revoke tokens, change quotas, or read or replace the code.
-    fn audit_call(&self, identity: &Identity, source: Source, call: &Call) {
+    /// Records calls that reset or edit an object, revoke tokens, change quotas, or read or replace the code.
+    fn audit_call(&self, client: &ConnectedClient, call: &Call) {
+        let identity = client.authorizer.identity();
+        let source = client.source;
         match self.replica.access(call) {
             Access::Reset => {
                 let detail = format!("{} of {:.1100}", call.method, call.object.to_string());
@@ -391,10 +396,16 @@ impl Clients {
                     &format!("{:.1100}", call.object.to_string()),
                 );
             }
+            // A program may edit millions of objects. The history lists each of these edits.
+            Access::Edit if client.has_edited.replace(true) => {}
+            Access::Edit => {
+                let object = format!("{:.1100}", call.object.to_string());
+                self.audit.request("edit", identity, source, &object);
+            }
             Access::Code => self.audit.request("code", identity, source, &call.method),
             Access::Inner => {
                 for inner in transaction::calls(call).iter().flatten() {
-                    self.audit_call(identity, source, inner);
+                    self.audit_call(client, inner);
                 }
             }
             Access::Public

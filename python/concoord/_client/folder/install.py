@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
-from concoord._base import code_notes
+from concoord._base import code_notes, edit_command
 from concoord._base.hosted_import import hosted_import
 from concoord._base.interface import imported_module
 from concoord._base.program_warnings import warn
@@ -141,6 +141,7 @@ def _upgrade(
     if not outcome.has_succeeded:
         reason = outcome.reason.replace(opening.folder.bootstrap, str(path))
         reason = reason.replace(opening.folder.address, str(path))
+        reason = edit_command.with_folder(reason, str(path))
         command = _command_line(opening, stored, classes or differences)
         if outcome.earlier_backup:
             advice = _restore_advice(opening, outcome.earlier_backup)

@@ -28,6 +28,9 @@ if TYPE_CHECKING:
 
 PIECE_BYTES = 1 << 20
 
+TIMER_ARGUMENTS = "the arguments of a timer"
+"""Names the part that can't be pickled, if that part is outside of the instance."""
+
 
 class Unstored(NamedTuple):
     """An object in memory that has never been saved, and so has no record yet."""
@@ -135,7 +138,7 @@ class RecordFormat:
             value = self._serializer.to_value(contents.instance)
             if can_pickle(value):
                 is_in_waits = contents.waits and not can_pickle(contents.waits.state())
-                return "the arguments of a timer" if is_in_waits else None
+                return TIMER_ARGUMENTS if is_in_waits else None
             if not self._serializer.has_hooks:
                 return unpicklable_attribute(value) or _failing_hook(value)
             return f"the result of {SNAPSHOT}"

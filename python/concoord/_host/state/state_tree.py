@@ -64,10 +64,19 @@ def show(value: Any, added: dict[str, Any], path: Sequence[str | int], offset: i
     return tree.node(value, 0, offset, parts)
 
 
+def stable_text(value: Any) -> str:
+    """Return a short text for a value, which is the same on all replicas.
+
+    The results of logged edits contain this text, so a change of its form needs a rule flag.
+    """
+    return _Tree(is_stable=True).brief(value, BRIEF_LEVELS)
+
+
 class _Tree:
     """Builds the nodes of one request."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_stable: bool = False) -> None:
+        self._is_stable = is_stable
         self.ancestors: list[int] = []
         self.slots: dict[int, list[Any]] = {}
         self._budget = NESTED_MAX
@@ -83,7 +92,7 @@ class _Tree:
         elif level and id(value) in self.ancestors:
             return {**node, "text": "<cycle>", "size": parts.size, "truncated": True, "next": 0}
         else:
-            node["text"], node["size"] = self._brief(value, BRIEF_LEVELS), parts.size
+            node["text"], node["size"] = self.brief(value, BRIEF_LEVELS), parts.size
             self.ancestors.append(id(value))
             node["children"] = self._children(parts, level, offset)
             self.ancestors.pop()
@@ -99,24 +108,31 @@ class _Tree:
             self._budget -= width
         children = []
         for position, (key, is_key, child) in enumerate(parts.page(offset, width), offset):
-            label = self._brief(key, BRIEF_LEVELS) if is_key else _cut(str(key))
+            label = self.brief(key, BRIEF_LEVELS) if is_key else _cut(str(key))
             is_step = type(key) is str and _cut(key) == key and parts.names(key, child)
             step = key if is_step else position
             children.append({"key": label, "step": step, **self.node(child, level + 1)})
         return children
 
-    def _brief(self, value: Any, levels: int) -> str:
+    def brief(self, value: Any, levels: int) -> str:
         if (piece := _piece(value, 0, TEXT_CHARS)) is not None:
             return _cut(piece[0])
         if (text := _scalar(value)) is not None:
             return text
         parts, texts = Parts(value, self.slots), []
-        for key, is_key, child in parts.page(0, BRIEF_ITEMS if levels else 0):
+        count = BRIEF_ITEMS if levels else 0
+        # The order of a set may differ between replicas, so a stable text has all items or none.
+        is_sorted = self._is_stable and issubclass(type(value), (set, frozenset))
+        if (is_sorted and parts.size > count) or (self._is_stable and type(value) is SortedDict):
+            count = 0
+        for key, is_key, child in parts.page(0, count):
             label = f"{key:.{TEXT_CHARS}}=" if type(key) is str and not is_key else ""
-            label = f"{self._brief(key, levels - 1)}: " if is_key else label
-            texts.append(label + self._brief(child, levels - 1))
-            if sum(map(len, texts)) > TEXT_CHARS:
+            label = f"{self.brief(key, levels - 1)}: " if is_key else label
+            texts.append(label + self.brief(child, levels - 1))
+            if sum(map(len, texts)) > TEXT_CHARS and not is_sorted:
                 break
+        if is_sorted:
+            texts.sort()
         inner = ", ".join(texts + ["…"] * (len(texts) < parts.size))
         cls = type(value)
         if cls is tuple:

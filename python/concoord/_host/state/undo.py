@@ -77,7 +77,7 @@ def load_whole(instance: Any, pickled: bytes) -> Any:
         getattr(instance, RESTORE)(*value)
     elif value is not instance:
         # The `__reduce__` of the class has created another one.
-        _move_state(value, _emptied())
+        copy_state(value, _emptied())
     _restored.clear()
     return others
 
@@ -94,7 +94,8 @@ def _emptied() -> Any:
     return instance
 
 
-def _move_state(source: Any, to: Any) -> None:
+def copy_state(source: Any, to: Any) -> None:
+    """Give an empty instance the attributes and items of another instance of its class."""
     cls: Any = type(to)
     getattr(to, "__dict__", {}).update(getattr(source, "__dict__", {}))
     for slot in slots_of(cls).values():

@@ -1,6 +1,7 @@
 //! Tests of the state machine: parked calls, timers, sessions and objects.
 
 mod catalog_changes;
+mod edit_calls;
 mod guarded_calls;
 mod keyed_calls;
 mod large_results;

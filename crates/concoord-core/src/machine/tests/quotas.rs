@@ -127,6 +127,15 @@ fn hosted_calls_create_no_objects_above_the_quota_and_end_at_five_quarters() {
 }
 
 #[test]
+fn only_a_small_edit_is_allowed_above_the_quota() {
+    let mut writer = Writer::of(hosting);
+    writer.report(1, 1_000_000);
+    let edit = Operation::Edit.method();
+    assert!(!writer.is_refused("a.First", edit, PAIR));
+    assert!(writer.is_refused("a.First", edit, &[Value::Str("x".repeat(300))]));
+}
+
+#[test]
 fn refused_call_keeps_its_key_and_one_that_has_run_is_still_repeated() {
     let mut writer = Writer::of(machine);
     let keyed =

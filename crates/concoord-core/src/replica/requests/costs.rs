@@ -105,8 +105,13 @@ impl Costs {
         }
         match Operation::of(&call.method) {
             None
-            | Some(Operation::Create | Operation::Remove | Operation::Erase | Operation::Restore) =>
-                {}
+            | Some(
+                Operation::Create
+                | Operation::Remove
+                | Operation::Erase
+                | Operation::Restore
+                | Operation::Edit,
+            ) => {}
             Some(Operation::Transaction) => {
                 let calls = transaction::calls(call).ok()?;
                 return calls.iter().map(|inner| self.estimate(inner, machine)).sum();

@@ -1,0 +1,83 @@
+"""`concoord.edit`: replaces stored values of an object, without a method."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, overload
+
+from concoord._base.block import open_block
+from concoord._base.interface import EDIT
+from concoord._client.object_proxy import BaseObjectProxy
+from concoord._client.remote_existence import BLOCKING, proxy_parts
+from concoord._values.in_process import InProcess
+from concoord.exception import NoSuchMethodError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Coroutine
+
+    from concoord._client import aio
+    from concoord._client.awaited_proxy import AwaitedProxy
+
+    Awaited = aio.Proxy | AwaitedProxy[Any]
+
+_TOO_OLD = "concoord.edit works only once all replicas run release 2.4 or later"
+
+
+@overload
+def edit(  # type: ignore[overload-overlap]
+    proxy: Awaited, changes: Mapping[str, object], *, expect: Mapping[str, object] | None = None
+) -> Coroutine[Any, Any, None]: ...
+@overload
+def edit(
+    proxy: object, changes: Mapping[str, object], *, expect: Mapping[str, object] | None = None
+) -> None: ...
+def edit(
+    proxy: object, changes: Mapping[str, object], *, expect: Mapping[str, object] | None = None
+) -> Any:
+    """Replace stored values of the object of a proxy, all or none. For asyncio, `await` it.
+
+    >>> concoord.edit(invoice, {"status": "paid", "data.cents": 500}, expect={"status": "open"})
+
+    Each key is a path of attributes and dict keys, which must exist and may be private. Unless each
+    path of `expect` has its value, this raises `ConflictError`. Indexes and references are checked
+    as after a method, but no setter or validator runs.
+
+    It needs a folder, the cluster key, or a token with `--edit`. It can be part of a transaction.
+    """
+    arguments = {"changes": _as_dict("changes", changes)}
+    if expect is not None:
+        arguments["expect"] = _as_dict("expect", expect)
+    if isinstance(proxy, InProcess):
+        return proxy._concoord_edit(arguments)  # noqa: SLF001 - private to users, not to this package
+    try:
+        sent = _send(proxy, arguments)
+    except NoSuchMethodError as error:
+        raise _explained(error) from None
+    return sent if isinstance(proxy, BLOCKING) or open_block() is not None else _awaited(sent)
+
+
+def _as_dict(argument: str, values: Mapping[str, object]) -> dict[str, object]:
+    if not isinstance(values, Mapping):
+        example = "a dict such as {'status': 'paid'}"
+        raise TypeError(f"{argument} must be {example}, not {type(values).__name__}")
+    return dict(values)
+
+
+def _send(proxy: Any, arguments: dict[str, Any]) -> Any:
+    """Make the call as the proxy calls a method, so that a transaction or a batch collects it."""
+    if isinstance(proxy, BaseObjectProxy):
+        return proxy._concoord_send(EDIT, (), arguments)  # noqa: SLF001 - private to users, not to this package
+    proxy_parts(proxy)  # raises `TypeError` unless this is a proxy
+    return proxy._call(EDIT, **arguments)  # noqa: SLF001 - private to users, not to this package
+
+
+async def _awaited(sent: Awaitable[None]) -> None:
+    try:
+        await sent
+    except NoSuchMethodError as error:
+        raise _explained(error) from None
+
+
+def _explained(error: NoSuchMethodError) -> NoSuchMethodError:
+    """Replicas before cluster version 5 take an edit for the call of a private method."""
+    return NoSuchMethodError(_TOO_OLD) if EDIT in str(error) else error

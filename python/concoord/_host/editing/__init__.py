@@ -1,0 +1,1 @@
+"""The worker's part of `concoord.edit`. A worker imports these modules at its first edit."""
