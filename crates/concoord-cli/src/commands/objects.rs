@@ -1,5 +1,6 @@
-//! `concoord objects`: lists, finds, shows, removes and restores objects.
+//! `concoord objects`: lists, finds, shows, edits, removes and restores objects.
 
+mod edit;
 mod events;
 mod find;
 mod history;
@@ -63,6 +64,11 @@ enum Action {
     Show(Show),
     /// Show which client changed an object, when, and with which outcome
     History(history::Options),
+    /// Replace values in the state of an object, all or none, and show the old and the new ones
+    ///
+    /// Indexes and references are checked, but no setter or validator runs. This needs the cluster
+    /// key, a folder, or the right edit.
+    Edit(edit::Options),
     /// Remove an object: waiting calls raise an exception, and the next call creates a new object
     Remove {
         #[command(flatten)]
@@ -148,6 +154,7 @@ pub(crate) fn run(options: &Options, python: Option<&Path>, compat: Compat) -> R
         Some(Action::Show(shown)) if shown.state => show_state(&client, options, shown),
         Some(Action::Show(shown)) => show(&client, options, shown.object.name(&client)?),
         Some(Action::History(history)) => history::run(&client, history, options.json),
+        Some(Action::Edit(edit)) => edit::run(&client, edit, timeout, options.json),
         Some(Action::Remove { object, erase }) => {
             remove(&client, options, &object.name(&client)?, *erase, compat)
         }
