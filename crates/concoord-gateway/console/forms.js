@@ -101,8 +101,8 @@ function createForm({ path, description, requestBody }, api, send) {
   return element("details", {}, element("summary", {}, creates && "Create ", signature), form);
 }
 
-/** Enter calls the method. With Shift it begins a new line. */
-function submitOnEnter(event) {
+/** Enter submits the form. With Shift it begins a new line. */
+export function submitOnEnter(event) {
   if (event.key !== "Enter" || event.shiftKey || event.isComposing) return;
   event.preventDefault();
   if (!event.repeat) event.target.form.requestSubmit();

@@ -2,6 +2,7 @@
 
 import { classLink, nameOf } from "./addresses.js";
 import { element, show } from "./dom.js";
+import { editPanel } from "./edit.js";
 import { moment, relative } from "./format.js";
 import { methodsPanel } from "./forms.js";
 import { nullFor, poll, read } from "./gateway.js";
@@ -61,10 +62,10 @@ export function objectPage({ class: className = "", name = "" }, signal) {
     if (problem.kind === "missing-right") show(summary, needs("This object", "--read"));
     else if (!problem.isOutage) show(summary, problem.message);
   });
-  const methods = methodsPanel(object, signal, () =>
-    [refreshNow, tree.refresh, history.refresh].forEach((wake) => wake()),
-  );
-  for (const node of [history.node, methods]) node.classList.add("late");
+  const refreshAll = () => [refreshNow, tree.refresh, history.refresh].forEach((wake) => wake());
+  const methods = methodsPanel(object, signal, refreshAll);
+  const editor = editPanel(object, signal, refreshAll);
+  for (const node of [history.node, methods, editor]) node.classList.add("late");
   return [
     element("div.title", {}, pageHeading([classLink(className)], nameOf(name)), summary),
     lastChange,
@@ -72,7 +73,7 @@ export function objectPage({ class: className = "", name = "" }, signal) {
       "div.sides",
       {},
       element("div.stack", {}, tree.node, history.node),
-      element("div.stack", {}, childrenPanel(object, signal), parties.node, timers.node, methods),
+      element("div.stack", {}, childrenPanel(object, signal), parties.node, timers.node, methods, editor),
     ),
   ];
 }

@@ -1,5 +1,6 @@
 //! Turns an HTTP request into a method call, and runs the call.
 
+mod edit;
 mod transaction;
 
 use std::time::Duration;
@@ -76,7 +77,8 @@ impl HttpCall {
             convert_durations((&interface.class, method), &mut arguments, parse_seconds)
                 .map_err(|it| ProblemKind::BadRequest.with(it))?;
         }
-        if classes.converts_json(interface) {
+        // An edit has no annotations to which the worker could convert its arguments.
+        if classes.converts_json(interface) && method != Operation::Edit.method() {
             JsonMark { is_plain: form == ResultForm::Plain, texts }.add_to(&mut arguments);
         }
         let object = ObjectName { class: interface.class.clone(), name: name.unwrap_or_default() };

@@ -16,6 +16,7 @@ const FILES: &[(&str, &str)] = files![
     "console.css",
     "console.js",
     "dom.js",
+    "edit.js",
     "feed.js",
     "format.js",
     "forms.js",

@@ -12,6 +12,7 @@ pub(crate) enum Endpoint<'a> {
     Call(&'a str, &'a str),
     Read(&'a str, &'a str),
     Transaction,
+    Edit(&'a str),
     /// A class and its index.
     Find(&'a str, &'a str),
     Distinct(&'a str, &'a str),
@@ -82,6 +83,7 @@ impl<'a> Endpoint<'a> {
             ("GET", ["objects"]) => Self::Json(Json::Objects),
             ("GET", ["objects", class, "exists"]) => Self::Json(Json::Exists(class)),
             ("GET", ["objects", class, "state"]) => Self::Json(Json::State(class)),
+            ("POST", ["objects", class, "edit"]) => Self::Edit(class),
             ("DELETE", ["objects", class]) => Self::Json(Json::Remove(class)),
             ("GET", ["objects", class]) => Self::Json(Json::Describe(class)),
             ("GET", ["history"]) => Self::Json(Json::History),

@@ -109,6 +109,7 @@ impl Gateway {
                 self.call(head, None, token_client, (class, method)).await?
             }
             Endpoint::Transaction => self.transaction(head, body, token_client).await?,
+            Endpoint::Edit(class) => self.edit(head, body, token_client, class).await?,
             Endpoint::Find(class, index) => {
                 index_routes::find(head, token_client, (class, index), timeout).await?
             }
@@ -228,6 +229,20 @@ impl Gateway {
         let call = HttpCall::parse_transaction(head, body, token_client).await?;
         let key = header(head, "Idempotency-Key")?.map(str::to_owned);
         call.run(token_client, session, key, self.config.timeout).await
+    }
+
+    async fn edit(
+        &self,
+        head: &Parts,
+        body: Incoming,
+        token_client: &TokenClient,
+        class: &str,
+    ) -> Result<String, Problem> {
+        let body = token_client.budget.read(head, body).await?;
+        let classes = token_client.classes_with(class).await?;
+        let call = HttpCall::parse_edit(head, body, &classes, class)?;
+        let key = header(head, "Idempotency-Key")?.map(str::to_owned);
+        call.run(token_client, None, key, self.config.timeout).await
     }
 
     async fn session_of(

@@ -77,7 +77,7 @@ impl InnerCall {
         let Self { class, method, name, args, guard } = self;
         let classes = token_client.classes_with(&class).await?;
         let interface = classes.find(&class)?;
-        if method != Operation::Remove.method() {
+        if !matches!(Operation::of(&method), Some(Operation::Remove | Operation::Edit)) {
             check_public(&method)?;
         }
         let args = args.as_ref().map(Json::to_string);
