@@ -10,17 +10,6 @@ from support.cluster import Cluster
 PAGES_OF_JOBS = "concoord.object.jobpage."
 """No program could use these. A cluster that needs them has stored their source."""
 
-GETS = {
-    "concoord.get": "(cls=...,name=...,/,**arguments)",
-    "concoord.Session.get": "(cls,name=...,/,**arguments)",
-    "concoord.aio.Session.get": "(cls,name=...,/,**arguments)",
-    "concoord.testing.LocalObjects.get": "(cls,name=...,/,**arguments)",
-}
-"""These functions find their old keywords in `arguments`, so that a constructor can get `name`.
-
-No signature shows that. `tests/client/test_names_and_removals.py` calls them with those keywords.
-"""
-
 
 @pytest.fixture(params=["2.0", "2.1", "2.2", "2.3"])
 def recorded(request):
@@ -43,7 +32,6 @@ def test_python_names_and_parameters_remain(recorded, of_tooz):
         pytest.importorskip("tooz.coordination")
     names = [it for it in recorded["Python"].items() if not it[0].startswith(PAGES_OF_JOBS)]
     names = {name: facts for name, facts in names if name.startswith("concoord.tooz") == of_tooz}
-    names |= {name: [GETS[name]] for name in GETS.keys() & names.keys()}
     assert names
     assert list(python_losses(names)) == []
 

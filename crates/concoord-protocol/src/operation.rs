@@ -91,7 +91,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    pub(crate) const ALL: [Self; 28] = [
+    pub(crate) const ALL: [Self; 29] = [
         Self::Create,
         Self::Remove,
         Self::Watch,

@@ -27,7 +27,7 @@ from concoord._client.object_names import ObjectNames, _dotted_name, class_clien
 from concoord._client.session_batch import Batch
 from concoord._client.transaction import Transaction
 from concoord._concoord import Client
-from concoord._values.forwarding import NOT_GIVEN
+from concoord._values.forwarding import NOT_GIVEN, with_usual_signature
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -142,6 +142,7 @@ class Session:
         """The number of the session in the cluster, or `None` if no session is open."""
         return self._client.health()[2]
 
+    @with_usual_signature
     def get(self, cls: type[T], name: ObjectName = NOT_GIVEN, /, **arguments: Any) -> T:
         """Return the proxy of an object, which behaves like the object itself.
 
@@ -369,6 +370,7 @@ class AsyncSession(Session):
     def get(
         self, cls: type[T], name: ObjectName = NOT_GIVEN, /, **arguments: Any
     ) -> AwaitedProxy[T]: ...
+    @with_usual_signature
     def get(self, cls: type, name: ObjectName = NOT_GIVEN, /, **arguments: Any) -> Any:
         """Return the proxy of an object. `await` its calls and its attributes.
 

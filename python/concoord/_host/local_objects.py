@@ -197,6 +197,7 @@ class LocalObjects:
         self._warned: set[str] = set()
         self._published: dict[Key, list[bytes]] = {}
 
+    @forwarding.with_usual_signature
     def get(self, cls: type[T], name: ObjectName = NOT_GIVEN, /, **arguments: Any) -> T:
         """Return a proxy of an object. With arguments, create it now unless it exists."""
         if name is NOT_GIVEN:

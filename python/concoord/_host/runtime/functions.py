@@ -121,6 +121,7 @@ def without_atomic(function: Any) -> Any:
     return function.__wrapped__ if function.__code__ is call_atomically.__code__ else function
 
 
+@forwarding.with_usual_signature
 def get(cls: type[T] = NOT_GIVEN, name: ObjectName = NOT_GIVEN, /, **arguments: Any) -> T:
     """Return another hosted object, whose methods then run as part of the current call.
 
