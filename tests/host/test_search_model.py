@@ -221,7 +221,7 @@ def check_search(rng, replica, model):
         bounds = {it: rng.choice(VALUES[following]) for it in names if rng.random() < 0.2}
     reverse, offset = rng.random() < 0.5, rng.choice([0, 0, 1, 3])
     rows = model.rows(index, values, where, **bounds)[:: -1 if reverse else 1]
-    search = Search.of(index, values, where, **bounds)
+    search = Search.of("find", index, values, {"where": where, **bounds})
     assert sum(replica.pages(search._replace(counts=True))) == len(rows), search
     search = search._replace(reverse=reverse, offset=offset)
     found = replica.pages(search._replace(call="shown", args=(offset,)))

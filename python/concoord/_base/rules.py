@@ -118,6 +118,8 @@ class Rules:
     """`concoord.remove(wait=True)` says why a method can't use that option."""
     has_edits: bool = True
     """An operator can replace the values at paths in an object, with `concoord.edit`."""
+    has_field_searches: bool = True
+    """Searches have what release 2.4 adds, such as `fields=`, and a class in place of an index."""
 
 
 LATEST = Rules()
@@ -129,6 +131,7 @@ VERSION_4 = dataclasses.replace(
     has_numpy_keys=False,
     explains_waiting_removal=False,
     has_edits=False,
+    has_field_searches=False,
 )
 VERSION_3 = dataclasses.replace(
     VERSION_4,

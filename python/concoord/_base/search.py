@@ -1,10 +1,18 @@
-"""The arguments, the result rows and the limits of a search in an index."""
+"""The options, the result rows and the limits of a search.
+
+Sessions, hosted methods and `LocalObjects` each have the functions `find`, `count` and `distinct`.
+This module is the only place that lists the options of these functions. `CountOptions` and its
+subclasses say which function takes an option. `Search` gives each option its default, checks its
+value, and is what a client sends.
+"""
 
 from __future__ import annotations
 
+import inspect
 import math
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict, TypeVar
 
+from concoord._base import rules
 from concoord._base.argument_types import check_type
 from concoord._base.index import AN_INDEX, Index
 from concoord._base.old_names import keep_old_name
@@ -29,16 +37,51 @@ _VALUES_MAX = 512
 
 _CURSOR_CHARS_MAX = 8192
 
-SINCE_2_3 = "where", "prefix", "offset", "args", "is_distinct"
+F = TypeVar("F", bound="Callable[..., Any]")
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     Where = Iterable[Sequence[object]]
     """The type of `where=`: a list of conditions, such as `[(Article.by_tag, "tea")]`.
 
     Each condition is an index, followed by values for the first attributes of that index.
     """
+
+
+class CountOptions(TypedDict, total=False):
+    """The options that select rows. `count`, `distinct` and `find` all take them."""
+
+    where: Where | None
+    start: object
+    stop: object
+    prefix: str | None
+
+
+class _PageOptions(CountOptions, total=False):
+    reverse: bool
+    offset: int
+    limit: int | None
+
+
+class DistinctOptions(_PageOptions, total=False):
+    """The options of `distinct`."""
+
+
+class FindOptions(_PageOptions, total=False):
+    """The options of `find`."""
+
+    after: str | None
+    call: str | None
+    args: Sequence[object]
+
+
+_OPTIONS: dict[str, Mapping[str, object]] = {
+    "count": CountOptions.__annotations__,
+    "distinct": DistinctOptions.__annotations__,
+    "find": FindOptions.__annotations__,
+}
+"""For each search function, a dict whose keys are the names of its options."""
 
 
 class AnyOf:
@@ -109,33 +152,36 @@ class Search(NamedTuple):
     @classmethod
     def of(
         cls,
+        function: str,
         index: Index | str,
         values: tuple[object, ...],
-        where: Where | None,
-        *,
-        advises: bool = True,
-        **options: Any,
+        options: Mapping[str, Any],
     ) -> Search:
-        """Create a search from the arguments of `find`, and check them.
+        """Create a search from the arguments of `find`, `count` or `distinct`, and check them.
 
-        With `advises`, error messages may recommend `any_of` or `keep_none`. Cluster versions
-        before 4 lack both, and their messages must stay the same.
+        `function` is one of these three names.
         """
+        for option in options:
+            if option not in _OPTIONS[function]:
+                raise TypeError(f"{function}() got an unexpected keyword argument {option!r}")
         check_type("index", index, Index | str, "an index, or a name such as 'shop.User.by_email'")
-        conditions = tuple(_condition(index, it) for it in where or ())
+        given = dict(options)
+        given["where"] = tuple(_condition(index, it) for it in options.get("where") or ())
+        given["counts"] = function == "count"
+        given["is_distinct"] = function == "distinct"
         name = index.rpartition(".")[2] if isinstance(index, str) else index.name
-        search = cls(name, _with_lists(index, values, advises), where=conditions, **options)
+        search = cls(name, _with_lists(index, values), **given)
         search.check()
         return search
 
     def arguments(self) -> dict[str, Any]:
         """Return the keyword arguments to send.
 
-        Fields that release 2.3 added are omitted if unused, so that 2.2 still accepts the search.
+        A field that has its default is omitted, since an older worker refuses an unknown field.
         """
         fields = self._asdict()
-        for name in SINCE_2_3:
-            if fields[name] == self._field_defaults[name]:
+        for name, default in self._field_defaults.items():
+            if type(fields[name]) is type(default) and fields[name] == default:
                 del fields[name]
         return fields
 
@@ -163,6 +209,17 @@ class Search(NamedTuple):
                 raise TooLargeError(message)
 
 
+def with_search_options(function: F) -> F:
+    """Let `help` and `inspect.signature` list the `**options` of `find`, `count` or `distinct`."""
+    signature = inspect.signature(function)
+    *parameters, _ = signature.parameters.values()
+    for name in _OPTIONS[function.__name__]:
+        default = Search._field_defaults[name]
+        parameters.append(inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default))
+    vars(function)["__signature__"] = signature.replace(parameters=parameters)
+    return function
+
+
 def _combinations(values: tuple[Any, ...]) -> int:
     return math.prod(len(it) or 1 for it in values if type(it) is list)
 
@@ -179,26 +236,24 @@ def _condition(searched: Index | str, given: Any) -> tuple[str, tuple[Any, ...]]
     return index.name, _with_lists(index, values)
 
 
-def _with_lists(
-    index: Index | str, values: Sequence[object], advises: bool = True
-) -> tuple[Any, ...]:
+def _with_lists(index: Index | str, values: Sequence[object]) -> tuple[Any, ...]:
     for value in (it for it in values if type(it) is list):
         try:
             sort_key(value)
         except TypeError as error:
-            advice = ": for any of its items, use any_of" if advises else ""
+            advice = ": for any of its items, use any_of" if rules.current.has_list_searches else ""
             raise TypeError(f"{error}{advice}") from None
     converted = tuple(it.values if type(it) is AnyOf else it for it in values)
     if isinstance(index, Index):
-        check_none(index, converted, advises)
+        check_none(index, converted)
     return converted
 
 
-def check_none(index: Index, values: tuple[Any, ...], advises: bool) -> None:
+def check_none(index: Index, values: tuple[Any, ...]) -> None:
     """Raise `TypeError` if a search asks for `None`, but the index omits objects with `None`."""
     items = (item for it in values for item in (it if type(it) is list else (it,)))
     if not index.keep_none and any(it is None for it in items):
-        advice = ": give it keep_none=True" if advises else ""
+        advice = ": give it keep_none=True" if rules.current.has_list_searches else ""
         raise TypeError(f"an index leaves out the objects with None, so it can't find them{advice}")
 
 

@@ -16,7 +16,7 @@ from concoord._base.duration import Duration, to_seconds
 from concoord._base.index import AN_INDEX, Index
 from concoord._base.old_names import keep_old_name
 from concoord._base.program_warnings import warn
-from concoord._base.search import Search, only_name
+from concoord._base.search import Search, only_name, with_search_options
 from concoord._client import object_proxy
 from concoord._client.blocking import finish
 from concoord._client.event_readers import OF_CLASS, AsyncEvents, Events
@@ -30,13 +30,13 @@ from concoord._concoord import Client
 from concoord._values.forwarding import NOT_GIVEN, with_usual_signature
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
     from datetime import datetime
 
-    from typing_extensions import Self
+    from typing_extensions import Self, Unpack
 
     from concoord._base.index import IndexOf
-    from concoord._base.search import Where
+    from concoord._base.search import CountOptions, DistinctOptions, FindOptions
     from concoord._client.awaited_proxy import AwaitedProxy
     from concoord._values.forwarding import ObjectName
     from concoord._wiring_types import AioProxy, AsyncJobs, Jobs
@@ -190,22 +190,8 @@ class Session:
         """
         return ObjectNames(self._client, cls, prefix, after, limit)
 
-    def find(
-        self,
-        index: Index | str,
-        /,
-        *values: object,
-        where: Where | None = None,
-        start: object = None,
-        stop: object = None,
-        prefix: str | None = None,
-        reverse: bool = False,
-        offset: int = 0,
-        limit: int | None = None,
-        after: str | None = None,
-        call: str | None = None,
-        args: Sequence[object] = (),
-    ) -> Rows:
+    @with_search_options
+    def find(self, index: Index | str, /, *values: object, **options: Unpack[FindOptions]) -> Rows:
         """Return the objects with these values in an index, for `for` or `async for`.
 
         >>> for row in db.find(Order.by_customer, "bob", reverse=True, limit=20):
@@ -220,49 +206,25 @@ class Session:
         row. `call` names a read-only method, which runs with `args` on each object. With a `limit`
         of at most 1,000, all rows are read at one moment, if they fit 4 MiB.
         """
-        search = Search.of(
-            index, values, where, start=start, stop=stop, prefix=prefix,
-            reverse=reverse, offset=offset, limit=limit, after=after, call=call, args=args,
-        )  # fmt: skip
-        return Rows(self._client, index, search)
+        return Rows(self._client, index, Search.of("find", index, values, options))
 
-    def count(
-        self,
-        index: Index | str,
-        /,
-        *values: object,
-        where: Where | None = None,
-        start: object = None,
-        stop: object = None,
-        prefix: str | None = None,
-    ) -> int:
+    @with_search_options
+    def count(self, index: Index | str, /, *values: object, **options: Unpack[CountOptions]) -> int:
         """Return how many rows `find` has. Beyond 100,000, it counts in several requests."""
-        rows = self.find(index, *values, where=where, start=start, stop=stop, prefix=prefix)
+        rows = Rows(self._client, index, Search.of("count", index, values, options))
         return finish(rows._count(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
+    @with_search_options
     def distinct(
-        self,
-        index: Index | str,
-        /,
-        *values: object,
-        where: Where | None = None,
-        start: object = None,
-        stop: object = None,
-        prefix: str | None = None,
-        reverse: bool = False,
-        offset: int = 0,
-        limit: int | None = None,
+        self, index: Index | str, /, *values: object, **options: Unpack[DistinctOptions]
     ) -> list[Any]:
         """Return the values that the next attribute has among the rows of `find`, each once.
 
         >>> db.distinct(Article.by_tag, prefix="t", limit=10)
         ['tea', 'travel']
         """
-        rows = self.find(
-            index, *values, where=where, start=start, stop=stop, prefix=prefix,
-            reverse=reverse, offset=offset, limit=limit,
-        )  # fmt: skip
-        return finish(rows._distinct(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
+        rows = Rows(self._client, index, Search.of("distinct", index, values, options))
+        return finish(rows._all(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
     def events(self, cls: Callable[..., object] | str, after: int | None = None) -> Events:
         """Start to read the events of all objects of a hosted class, as `concoord.events` does.
@@ -393,39 +355,21 @@ class AsyncSession(Session):
         queue = hooks.asyncio_proxy_class("Jobs")
         return cast("AsyncJobs", queue(name=name, session=self, strict_steps=strict_steps))
 
+    @with_search_options
     async def count(  # type: ignore[override]
-        self,
-        index: Index | str,
-        /,
-        *values: object,
-        where: Where | None = None,
-        start: object = None,
-        stop: object = None,
-        prefix: str | None = None,
+        self, index: Index | str, /, *values: object, **options: Unpack[CountOptions]
     ) -> int:
         """Return how many rows `find` has."""
-        rows = self.find(index, *values, where=where, start=start, stop=stop, prefix=prefix)
+        rows = Rows(self._client, index, Search.of("count", index, values, options))
         return await rows._count(is_awaited=True)  # noqa: SLF001 - private to users, not to this package
 
+    @with_search_options
     async def distinct(  # type: ignore[override]
-        self,
-        index: Index | str,
-        /,
-        *values: object,
-        where: Where | None = None,
-        start: object = None,
-        stop: object = None,
-        prefix: str | None = None,
-        reverse: bool = False,
-        offset: int = 0,
-        limit: int | None = None,
+        self, index: Index | str, /, *values: object, **options: Unpack[DistinctOptions]
     ) -> list[Any]:
         """Return the values that the next attribute has among the rows of `find`, each once."""
-        rows = self.find(
-            index, *values, where=where, start=start, stop=stop, prefix=prefix,
-            reverse=reverse, offset=offset, limit=limit,
-        )  # fmt: skip
-        return await rows._distinct(is_awaited=True)  # noqa: SLF001 - private to users, not to this package
+        rows = Rows(self._client, index, Search.of("distinct", index, values, options))
+        return await rows._all(is_awaited=True)  # noqa: SLF001 - private to users, not to this package
 
     async def events(  # type: ignore[override]
         self, cls: Callable[..., object] | str, after: int | None = None

@@ -28,7 +28,9 @@ from concoord._base.interface import (
     needed_by,
 )
 from concoord._base.no_fork import one_local_step
-from concoord._base.search import Row, Search, only_name
+from concoord._base.search import Search, only_name, with_search_options
+from concoord._client.blocking import finish
+from concoord._client.search_pages import Pages
 from concoord._concoord import TRANSACTION_CALLS_MAX, LocalDriver, decode
 from concoord._host import findings
 from concoord._host.arguments import Arguments, fit_local
@@ -55,15 +57,15 @@ from concoord.exception import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterator, Mapping
     from types import ModuleType
 
-    from typing_extensions import Self
+    from typing_extensions import Self, Unpack
 
     from concoord._base.batch_block import Outcome
     from concoord._base.block import Placeholder
     from concoord._base.index import IndexOf
-    from concoord._base.search import Where
+    from concoord._base.search import CountOptions, DistinctOptions, FindOptions, Row
     from concoord._values.forwarding import ObjectName
 
 T = TypeVar("T")
@@ -218,84 +220,40 @@ class LocalObjects:
         with one_local_step:
             return self._driver.names(class_name, prefix, after)
 
-    def find(
-        self,
-        index: Index,
-        /,
-        *values: object,
-        where: Where | None = None,
-        start: object = None,
-        stop: object = None,
-        prefix: str | None = None,
-        reverse: bool = False,
-        offset: int = 0,
-        limit: int | None = None,
-        after: str | None = None,
-        call: str | None = None,
-        args: Sequence[object] = (),
-    ) -> list[Row]:
+    @with_search_options
+    def find(self, index: Index, /, *values: object, **options: Unpack[FindOptions]) -> list[Row]:
         """Return the objects with these values in an index, as `Session.find` does."""
-        pages = self._pages(
-            index, values, where, start=start, stop=stop, prefix=prefix,
-            reverse=reverse, offset=offset, limit=limit, after=after, call=call, args=args,
-        )  # fmt: skip
-        return [Row._make(row) for page in pages for row in page]
+        return finish(self._pages("find", index, values, options)._all(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
     def one(self, index: IndexOf[T], /, *values: object) -> T | None:
         """Return the object with these values in an index, or `None`, as `Session.one` does."""
         name = only_name(index, self.find(index, *values, limit=2))
         return None if name is None else self.get(index.owner, name)
 
-    def count(
-        self,
-        index: Index,
-        /,
-        *values: object,
-        where: Where | None = None,
-        start: object = None,
-        stop: object = None,
-        prefix: str | None = None,
-    ) -> int:
+    @with_search_options
+    def count(self, index: Index, /, *values: object, **options: Unpack[CountOptions]) -> int:
         """Return how many rows `find` has."""
-        pages = self._pages(
-            index, values, where, start=start, stop=stop, prefix=prefix, counts=True
-        )
-        return sum(pages)
+        return finish(self._pages("count", index, values, options)._count(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
+    @with_search_options
     def distinct(
-        self,
-        index: Index,
-        /,
-        *values: object,
-        where: Where | None = None,
-        start: object = None,
-        stop: object = None,
-        prefix: str | None = None,
-        reverse: bool = False,
-        offset: int = 0,
-        limit: int | None = None,
+        self, index: Index, /, *values: object, **options: Unpack[DistinctOptions]
     ) -> list[Any]:
         """Return the values of the next attribute, as `Session.distinct` does."""
-        pages = self._pages(
-            index, values, where, start=start, stop=stop, prefix=prefix,
-            reverse=reverse, offset=offset, limit=limit, is_distinct=True,
-        )  # fmt: skip
-        return [value for page in pages for value in page]
+        return finish(self._pages("distinct", index, values, options)._all(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
     def _pages(
-        self, index: Index, values: tuple[object, ...], where: Where | None, **options: Any
-    ) -> Iterator[Any]:
+        self, function: str, index: Index, values: tuple[object, ...], options: Mapping[str, Any]
+    ) -> Pages:
         _before_search("a search for objects")
         check_type("index", index, Index, AN_INDEX)
-        search = Search.of(index, values, where, **options)
-        while True:
-            read = Call(self._key(index.owner, ""), FIND, None, Arguments((), search.arguments()))
-            page, cursor = self._result(self._driver.read, read)
-            yield page
-            left = search.limit and search.limit - len(page)
-            if cursor is None or left == 0:
-                return
-            search = search._replace(after=cursor, offset=0, limit=left)
+        search = Search.of(function, index, values, options)
+        key = self._key(index.owner, "")
+        return _LocalPages(search, functools.partial(self._read_page, key))
+
+    def _read_page(self, key: Key, search: Search) -> Any:
+        read = Call(key, FIND, None, Arguments((), search.arguments()))
+        return self._result(self._driver.read, read)
 
     def exists(self, cls: type, name: ObjectName = "") -> bool:
         """Return whether an object exists."""
@@ -452,6 +410,17 @@ class LocalObjects:
             raise FailedCall(len(step.results) - 1, conflict)
         is_ordinary = isinstance(step.error, Exception)
         raise FailedCall(len(step.results), step.copied_error) if is_ordinary else step.error
+
+
+class _LocalPages(Pages):
+    """The pages of a search of `LocalObjects`."""
+
+    def __init__(self, search: Search, read_page: Callable[[Search], Any]) -> None:
+        super().__init__(search)
+        self._read_page = read_page
+
+    async def _read(self, search: Search, _is_awaited: bool) -> Any:
+        return self._read_page(search)
 
 
 class _Clock:

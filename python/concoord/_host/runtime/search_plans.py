@@ -9,7 +9,6 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._base import rules
 from concoord._base.index import Index, indexes_of
 from concoord._base.search import Search, check_none
 from concoord._concoord import index_key, sort_key
@@ -100,7 +99,7 @@ def _ranges(index: Index, search: Search, entries: RecordRange) -> list[Range]:
             f"{index} has only the attributes {', '.join(index.attributes)}: give values for the "
             f"first ones, and {rest}"
         )
-    check_none(index, search.values, advises=rules.current.has_list_searches)
+    check_none(index, search.values)
     if search.has_texts:
         ranges = key_texts.ranges(index, search, entries)
     else:

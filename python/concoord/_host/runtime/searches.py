@@ -14,22 +14,25 @@ from concoord._base.interface import READ_ONLY
 from concoord._base.search import (
     COUNTED_MAX,
     PAGE_ROWS_MAX,
-    SINCE_2_3,
     AnyOf,
     Row,
     Search,
     only_name,
+    with_search_options,
 )
+from concoord._host.runtime import version4_signatures
 from concoord._host.runtime.functions import get, running_for
 from concoord._host.runtime.search_plans import Plan, check_keys, entries_of, plan_of
 from concoord._host.runtime.zoned_keys import AWARE, values_as_stored
 from concoord.exception import TooLargeError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping
+
+    from typing_extensions import Unpack
 
     from concoord._base.index import IndexOf
-    from concoord._base.search import Where
+    from concoord._base.search import CountOptions, DistinctOptions, FindOptions
 
 T = TypeVar("T")
 
@@ -49,32 +52,15 @@ def any_of(values: Iterable[object], /) -> AnyOf:
     return AnyOf(list(values))
 
 
-def find(
-    index: Index,
-    /,
-    *values: object,
-    where: Where | None = None,
-    start: object = None,
-    stop: object = None,
-    prefix: str | None = None,
-    reverse: bool = False,
-    offset: int = 0,
-    limit: int | None = None,
-    after: str | None = None,
-    call: str | None = None,
-    args: Sequence[object] = (),
-) -> list[Row]:
+@with_search_options
+def find(index: Index, /, *values: object, **options: Unpack[FindOptions]) -> list[Row]:
     """Search an index in an atomic or read-only method, as `Session.find` does for a client.
 
     It returns at most 1,000 rows, and raises `TooLargeError` if the result would be longer.
     Indexes are updated when a method ends, so an object whose method is still running is found
     under its earlier key.
     """
-    check_type("index", index, Index, AN_INDEX)
-    search = _search_of(
-        index, values, where, start=start, stop=stop, prefix=prefix,
-        reverse=reverse, offset=offset, limit=limit, after=after, call=call, args=args,
-    )  # fmt: skip
+    search = _search_of("find", index, values, options)
     return [Row(*it) for it in _whole_page(index, search, "rows at a time: use limit= and after=")]
 
 
@@ -84,18 +70,10 @@ def one(index: IndexOf[T], /, *values: object) -> T | None:
     return None if name is None else get(index.owner, name)
 
 
-def count(
-    index: Index,
-    /,
-    *values: object,
-    where: Where | None = None,
-    start: object = None,
-    stop: object = None,
-    prefix: str | None = None,
-) -> int:
+@with_search_options
+def count(index: Index, /, *values: object, **options: Unpack[CountOptions]) -> int:
     """Return how many objects `find` would find. Raise `TooLargeError` above 100,000."""
-    check_type("index", index, Index, AN_INDEX)
-    search = _search_of(index, values, where, start=start, stop=stop, prefix=prefix, counts=True)
+    search = _search_of("count", index, values, options)
     number, cursor = read_page(index, search)
     if cursor and number < COUNTED_MAX:
         raise TooLargeError("this count visits too many keys for a method: let a client make it")
@@ -105,40 +83,34 @@ def count(
     return int(number)
 
 
-def distinct(
-    index: Index,
-    /,
-    *values: object,
-    where: Where | None = None,
-    start: object = None,
-    stop: object = None,
-    prefix: str | None = None,
-    reverse: bool = False,
-    offset: int = 0,
-    limit: int | None = None,
-) -> list[Any]:
+@with_search_options
+def distinct(index: Index, /, *values: object, **options: Unpack[DistinctOptions]) -> list[Any]:
     """Return the distinct values of the first attribute for which `values` has no value.
 
     This is `Session.distinct` for a method. It returns at most 1,000 values.
     """
-    rules.check_list_searches("concoord.distinct")
-    check_type("index", index, Index, AN_INDEX)
-    search = _search_of(
-        index, values, where, start=start, stop=stop, prefix=prefix,
-        reverse=reverse, offset=offset, limit=limit, is_distinct=True,
-    )  # fmt: skip
+    search = _search_of("distinct", index, values, options)
     return _whole_page(index, search, "values at a time: use limit= and start=")
 
 
 def _search_of(
-    index: Index, values: tuple[object, ...], where: Where | None, **options: Any
+    function: str, index: Index, values: tuple[object, ...], options: Mapping[str, Any]
 ) -> Search:
     """Create the `Search` for a method. Refuse the options that the cluster version lacks."""
-    if rules.current.has_list_searches:
-        return Search.of(index, values, where, **options)
-    if where or Search(index.name, values, **options).arguments().keys() & SINCE_2_3:
+    if not rules.current.has_field_searches:
+        getattr(version4_signatures, function)(**options)
+    if function == "distinct":
+        rules.check_list_searches("concoord.distinct")
+    check_type("index", index, Index, AN_INDEX)
+    if not rules.current.has_list_searches and _needs_version_4(options):
         raise TypeError("where, prefix, offset and args need cluster version 4")
-    return Search.of(index, values, where, advises=False, **options)
+    return Search.of(function, index, values, options)
+
+
+def _needs_version_4(options: Mapping[str, Any]) -> bool:
+    defaults = Search._field_defaults
+    changed = (it for it in options if it in ("prefix", "offset", "args"))
+    return bool(options.get("where")) or any(options[it] != defaults[it] for it in changed)
 
 
 def _whole_page(index: Index, search: Search, advice: str) -> list[Any]:

@@ -1,0 +1,72 @@
+"""Reads the results of a search page by page, for sessions and for `LocalObjects`."""
+
+from __future__ import annotations
+
+import abc
+import collections
+from typing import Any
+
+from concoord._base.search import PAGE_ROWS_MAX, Row, Search
+from concoord.exception import ResultTooLargeError
+
+CALLED_ROWS = 100
+"""The size of a page with `call=` and without a limit. Other calls wait while it is read."""
+
+
+class Pages(abc.ABC):
+    """A search, and how far it has come.
+
+    The methods are coroutines, so that threads and asyncio can share them. They suspend only if
+    `is_awaited` is set.
+    """
+
+    __slots__ = ("_has_rows", "_page", "_search", "_size")
+
+    def __init__(self, search: Search) -> None:
+        """Take a search that `Search.of` has checked."""
+        self._search = search
+        self._size = CALLED_ROWS if search.call and search.limit is None else PAGE_ROWS_MAX
+        self._page: collections.deque[Any] = collections.deque()
+        self._has_rows = False
+
+    @abc.abstractmethod
+    async def _read(self, search: Search, is_awaited: bool) -> Any:
+        """Send one request. Return its results, and the cursor if more results follow."""
+
+    async def _has_next(self, *, is_awaited: bool) -> bool:
+        """Return whether `_page` has a result. Read the next page if `_page` is empty."""
+        while not self._page and (search := self._search).limit != 0:
+            size = min(search.limit or self._size, self._size)
+            try:
+                page, cursor = await self._read(search._replace(limit=size), is_awaited)
+            except ResultTooLargeError:
+                if size == 1:
+                    raise
+                self._size = size // 2
+                continue
+            # Another task may have read the same page meanwhile.
+            if search is self._search:
+                self._page.extend(page if search.is_distinct else map(Row._make, page))
+                self._has_rows |= bool(page)
+                left = search.limit and search.limit - len(page)
+                self._search = search._replace(after=cursor, offset=0, limit=left if cursor else 0)
+        return bool(self._page)
+
+    async def _all(self, *, is_awaited: bool) -> list[Any]:
+        """Return the remaining rows or distinct values."""
+        found: list[Any] = []
+        while await self._has_next(is_awaited=is_awaited):
+            found += self._page
+            self._page.clear()
+        return found
+
+    async def _count(self, *, is_awaited: bool) -> int:
+        """Return the result of a search that counts."""
+        search = self._search
+        total = 0
+        while True:
+            number, cursor = await self._read(search, is_awaited)
+            total += int(number)
+            if cursor is None:
+                return total
+            search = search._replace(after=cursor)
