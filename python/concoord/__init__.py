@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from concoord._base.index import Index, each
     from concoord._base.method_marks import internal, readonly
     from concoord._base.numbered_migrations import migration
-    from concoord._base.search import Row
+    from concoord._base.search import FieldsRow, Row
     from concoord._base.unrecorded import unrecorded
     from concoord._client.editing import edit
     from concoord._client.event_readers import AsyncEvents, Event, Events
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from concoord._client.index_rows import Rows
     from concoord._client.later import AsyncProxy, BatchProxy
     from concoord._client.object_events import events
+    from concoord._client.object_fields import fields
     from concoord._client.object_history import history
     from concoord._client.object_names import ObjectNames
     from concoord._client.opening import open as open  # noqa: A004 - in `__all__`, it would hide the built-in
@@ -78,6 +79,7 @@ __all__ = [
     "Duration",
     "Event",
     "Events",
+    "FieldsRow",
     "History",
     "HistoryCaller",
     "HistoryRecord",
@@ -113,6 +115,7 @@ __all__ = [
     "events",
     "exists",
     "fencing_token",
+    "fields",
     "find",
     "get",
     "guarded_by",

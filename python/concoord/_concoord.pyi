@@ -408,6 +408,7 @@ class Running:
         """Give its object a `SortedDict`, and return the number; `None` if it may only read."""
     def items(self, number: int) -> StoredItems: ...
     def index_entries(self, cls: type, index: str) -> RecordRange: ...
+    def class_objects(self, cls: type) -> ClassObjects: ...
     def read_ahead(self, cls: type, names: list[str]) -> None: ...
     def remove_self(self) -> None: ...
     def hosted_class(self, name: str) -> type | None: ...
@@ -432,12 +433,43 @@ class RecordRange:
         """Return the sort keys of the first rows of a search, after `offset` others."""
     def count(self, plan: Plan, count: int) -> tuple[int, bytes | None]:
         """Count the first rows of a search. Also return the last sort key, if more rows follow."""
+    def tally(
+        self, plan: Plan, first: bytes, last: bytes, count: int
+    ) -> tuple[list[int], bytes | None]:
+        """Count the rows of each distinct value, from the value of one sort key to that of another.
+
+        The list ends early after `count` rows. If it has only a part of the first value's number,
+        the second result is the sort key after which that count continues.
+        """
     def read_ahead(self, sort_keys: list[bytes]) -> None:
         """Fetch these records with one request."""
     def peek(self, sort_key: bytes) -> Any:
         """Load a pair from its record; `None` if there is none."""
     def clash(self, sort_key: bytes) -> Clash | None:
         """Return whether a key is of another kind than the stored ones that begin as it does."""
+
+@final
+class ClassObjects:
+    """The objects of a class, in the order of their names. Bounds are names in UTF-8."""
+
+    def names(
+        self, start: bytes, stop: bytes, is_reverse: bool, offset: int, count: int
+    ) -> list[str]:
+        """Return the first names from `start` on and before `stop`, after `offset` others."""
+    def count(
+        self, start: bytes, stop: bytes, is_reverse: bool, count: int
+    ) -> tuple[int, str | None]:
+        """Count the first names of a range. Also return the last name, if more names follow."""
+    def total(self) -> int:
+        """Return the number of all objects. This reads nothing."""
+    def exist(self, names: list[str]) -> list[bool]: ...
+    def read(
+        self, names: list[str], reader: Callable[[list[Any]], list[dict[str, Any]]]
+    ) -> list[dict[str, Any]]:
+        """Pass the instances of the first objects to `reader`, until their records take 2 MiB.
+
+        `reader` must run no code of a user, and must not keep the instances.
+        """
 
 @final
 class StoredItems:

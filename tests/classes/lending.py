@@ -93,6 +93,12 @@ class Desk:
                 case "fail":
                     raise ZeroDivisionError
 
+    @concoord.atomic
+    def run_and_look(self, steps):
+        """Return what a search finds before the changes of the steps are saved."""
+        self.run(steps)
+        return {it.name: it.fields for it in concoord.find(Book, fields=True)}, concoord.count(Book)
+
     def remove_later(self, author):
         concoord.call_later(1, "run", [("remove", "Author", author)])
 

@@ -68,6 +68,7 @@ def test_examples_of_the_crates_readme_print_what_it_shows(folder: Path) -> None
         ("docs/guide/transactions.md", "bank.Account", slice(1, None)),
         ("docs/guide/types.md", COUNTER, slice(None)),
         ("docs/reference/get.md", COUNTER, slice(None)),
+        ("docs/reference/indexes.md", COUNTER, slice(0, 1)),
         ("docs/reference/objects/data.md", COUNTER, slice(None)),
         ("docs/reference/python.md", COUNTER, slice(None)),
         ("examples/README.md", "concoord.object.bank.Bank", slice(None)),

@@ -6,7 +6,7 @@ import json
 from urllib.parse import urlencode
 
 import pytest
-from lending import Author, Book, Desk, Loan
+from lending import Author, Book, Desk, Loan, Publisher
 from support.cluster import Cluster
 from support.dev import Api
 from support.frames import WorkerProcess
@@ -85,6 +85,41 @@ def test_object_appears_once_for_given_items_and_otherwise_for_each(db):
     assert db.distinct(Book.by_tag, where=[(Book.by_author, "bob")]) == ["tea"]
 
 
+def test_distinct_values_come_with_their_counts(db):
+    assert db.distinct(Book.by_tag, counts=True) == [("gin", 2), ("tea", 3)]
+    assert db.distinct(Book.by_tag, "tea", counts=True, reverse=True, limit=1) == [(3, 1)]
+    assert db.distinct(Book.by_tag, counts=True, where=[(Book.by_author, "bob")]) == [("tea", 1)]
+    assert db.distinct(Book.by_tag, counts=True, prefix="x") == []
+    assert db.distinct(Book.by_tag, counts=False) == ["gin", "tea"]
+
+
+def test_any_of_takes_ten_thousand_distinct_values(db):
+    strangers = [f"x{it}" for it in range(9998)]
+    assert names(db.find(Book.by_author, any_of(["cy", *strangers, "bob"] * 2))) == "b2 b4"
+    assert names(db.find(Book.by_author, any_of(["cy"] * 900), any_of([3, 3.0] * 400))) == "b4"
+
+
+def test_search_by_a_reference_warns_of_children_with_the_other_spelling():
+    db = fill(LocalObjects(Desk))
+    for name in 7, 8:
+        db.get(Publisher, name).touch()
+    db.get(Book, "b1").set(publisher=7)
+    db.get(Book, "b2").set(publisher=8)
+    assert db.count(Book.by_publisher, 7) == 1
+    with pytest.warns(ConcoordWarning, match="misses children"):
+        assert names(db.find(Book.by_publisher, any_of([8, "7"]))) == "b2"
+    with pytest.warns(ConcoordWarning, match="a new key"):
+        db.get(Book, "b3").set(publisher="7")
+    for spelling, found in {7: "b1", "7": "b3"}.items():
+        with pytest.warns(ConcoordWarning, match=r"Book\.by_publisher misses children"):
+            assert names(db.find(Book.by_publisher, spelling)) == found
+    with pytest.warns(ConcoordWarning, match="misses children"):
+        assert db.count(Book.by_tag, "gin", where=[(Book.by_publisher, 7)]) == 1
+    # The tests turn each other warning into an error.
+    assert names(db.find(Book.by_publisher, any_of([7, "7"]))) == "b1 b3"
+    assert names(db.find(Book.by_publisher, 8)) == "b2"
+
+
 def test_none_is_a_value_and_a_prefix_selects_texts(db):
     assert names(db.find(Book.by_title, None)) == "b4"
     assert db.distinct(Book.by_title) == [None, "Tea", "Team", "Tin"]
@@ -96,8 +131,12 @@ def test_none_is_a_value_and_a_prefix_selects_texts(db):
     [
         ([["ann"]], {}, "use any_of"),
         ([any_of([None])], {}, "keep_none"),
-        ([any_of(range(1001))], {}, "at most 1,000 values"),
-        ([any_of(range(40))] * 2, {}, "or their combinations"),
+        ([any_of(range(10_001))], {}, "at most 10,000 values"),
+        ([any_of(range(10**12))], {}, "at most 10,000 values"),
+        ([any_of(range(101))] * 2, {}, "or their combinations"),
+        ([], {"where": [(Book.by_tag, any_of(range(6000)))] * 2}, "10,000 values in all"),
+        ([], {"top": 1}, r"find\(\) got an unexpected keyword argument 'top'"),
+        ([], {"counts": True}, "unexpected keyword argument 'counts'"),
         ([], {"where": (Book.by_tag, "tea")}, "a list of conditions"),
         ([], {"where": [(Loan.by_book, "b1")]}, "an index of Book, not Loan"),
         ([], {"where": [("by_nothing", 1)]}, "has no index 'by_nothing'"),
@@ -185,6 +224,10 @@ class Wide:
     def count_marked(self):
         return concoord.count(Wide.by_item, where=[(Wide.by_mark, 1)])
 
+    @concoord.readonly
+    def count_groups(self):
+        return concoord.distinct(Wide.by_group, counts=True)
+
 
 @pytest.mark.heavy
 def test_request_visits_a_limited_number_of_keys():
@@ -198,6 +241,12 @@ def test_request_visits_a_limited_number_of_keys():
     assert db.count(Wide.by_item, where=[(Wide.by_mark, 1)]) == 1000
     assert db.count(Wide.by_item) == db.count(Wide.by_group, any_of([0, 1])) == 130_000
     assert db.find(Wide.by_item, offset=129_999)[0][:2] == ("99", (999,))
+    # One request counts 100,000 rows, so it ends between two values, or within the only one.
+    assert db.distinct(Wide.by_item, counts=True) == [(it, 130) for it in range(1000)]
+    assert db.distinct(Wide.by_group, counts=True, reverse=True) == [(0, 130_000)]
+    assert db.distinct(Wide.by_group, counts=True, where=[(Wide.by_mark, 1)]) == [(0, 1000)]
+    with pytest.raises(TooLargeError, match="too many keys for a method"):
+        last.count_groups()
     # This condition matches too many entries to collect them, so each row is looked up instead.
     assert len(db.find(Wide.by_mark, where=[(Wide.by_item, any_of(range(1000)))], limit=2)) == 2
 
@@ -246,6 +295,7 @@ def test_asyncio_has_the_same_searches(cluster):
         assert [row.name async for row in rows] == ["b2"]
         assert await db.count(*feed, where=[("by_tag", "gin")]) == 2
         assert await db.distinct(*feed, reverse=True, limit=2) == [3, 2]
+        assert await db.distinct(*feed, counts=True, limit=1) == [(1, 1)]
         db.close()
 
     asyncio.run(main())
@@ -288,6 +338,9 @@ def test_http_and_the_command_count_list_values_and_pass_arguments(cluster, get)
     first = get("distinct", "by_tag", limit=1)
     rest = get("distinct", "by_tag", after=first["next"])
     assert (first["values"], rest) == (["gin"], {"values": ["tea"], "next": None})
+    assert get("distinct", "by_tag", counts="true")["values"] == [["gin", 2], ["tea", 3]]
+    counted = cluster.ask("objects", "find", "Book.by_tag", "--distinct", "--counts")
+    assert counted.split() == ["VALUE", "COUNT", '"gin"', "2", '"tea"', "3"]
     (row,) = get("find", "by_title", value="Tin", call="shown", args=["me"], plain="true")["rows"]
     assert row["result"] == ["Tin", "me"]
     for wrong in {"any_of": "ann"}, {"where": "tea"}, {"offset": "-1"}, {"args": "{}x"}:
@@ -295,6 +348,23 @@ def test_http_and_the_command_count_list_values_and_pass_arguments(cluster, get)
     find = "objects", "find", "Book.by_title"
     assert cluster.ask(*find, "--distinct", "--prefix=Te").split() == ["VALUE", '"Tea"', '"Team"']
     assert '["Tin","me"]' in cluster.ask(*find, "Tin", "--call=shown", '--args=["me"]')
+
+
+@pytest.mark.long
+def test_http_and_the_command_finish_a_count_that_takes_several_requests():
+    with Cluster() as cluster:
+        cluster.start("lending.Desk")
+        db = cluster.enter_context(concoord.Session(cluster.bootstrap))
+        db.get(Book, "other").set(room="hall", tags=[0])
+        for name in range(101):
+            db.get(Book, name).set(room="den", tags=list(range(1000)))
+        counted = cluster.ask("objects", "find", "Book.by_room", "--distinct", "--counts", "--json")
+        assert json.loads(counted) == [["den", 101_000], ["hall", 1]]
+        token = cluster.output("key", "client", "web", "--read", "*").strip()
+        api = Api(f"http://{cluster.gateway()}", token)
+        first = api.ask("GET", "distinct/Book/by_room?counts")
+        rest = api.ask("GET", f"distinct/Book/by_room?counts&after={first['next']}")
+        assert (first["values"], rest["values"]) == ([["den", 101_000]], [["hall", 1]])
 
 
 def test_cluster_of_version_3_refuses_the_new_indexes():

@@ -3,6 +3,7 @@
 The random calls include undone calls, evictions from the cache, restarts and upgrades.
 """
 
+import collections
 import contextlib
 import copy
 import itertools
@@ -10,7 +11,7 @@ import os
 import random
 
 import pytest
-from lending import Book
+from lending import Author, Book
 from support import frames
 from support.frames import CallInfo, Emitted, Raised, WorkerProcess
 
@@ -34,6 +35,9 @@ VALUES = {
 }
 PARENTS = {"author": "Author", "original": "Book", "publisher": "Publisher"}
 INDEXES = indexes_of(Book)
+SHELVES = [None, "none", {}, {"row": 1}, {"row": 2, "box": {"size": 3}}, {"box": {7: "seven"}}]
+"""The values of `shelf`, an attribute that no index has, and that a book lacks until it is set."""
+PATHS = [*VALUES, "absent", "shelf", "shelf.row", "shelf.box", "shelf.box.size", "shelf.box.7"]
 
 
 class RefusedError(Exception):
@@ -43,6 +47,8 @@ class RefusedError(Exception):
 class Model:
     def __init__(self):
         self.objects = {"Author": {}, "Book": {}, "Publisher": {}}
+        self.seen = None
+        """The books as the last call saw them at its end, before any cascade."""
 
     @property
     def books(self):
@@ -57,6 +63,7 @@ class Model:
         except RefusedError:
             self.objects = before
             return False
+        self.seen = copy.deepcopy(self.books)
         while orphans := [name for name, book in self.books.items() if self.is_orphan(book)]:
             del self.books[orphans[0]]
         return True
@@ -117,6 +124,20 @@ class Model:
         return sorted(rows, key=lambda it: ([*map(order, it[0])], it[1]))
 
 
+def fields_of(book, paths):
+    """Return the expected `fields` of a row."""
+    if paths is True:
+        return book
+    found = {}
+    for path in paths:
+        value = book
+        with contextlib.suppress(KeyError, TypeError):
+            for name in path.split("."):
+                value = value[int(name) if name.isdigit() else name]
+            found[path] = value
+    return found
+
+
 def order(value):
     return (0, 0) if value is None else (1, value)
 
@@ -134,6 +155,8 @@ def random_step(rng):
         return None if is_unset else rng.choice(choices)
 
     fields = {it: value(it) for it in rng.sample(list(VALUES), rng.randrange(1, 6))}
+    if rng.random() < 0.4:
+        fields["shelf"] = rng.choice(SHELVES)
     weighted = [
         (40, ("set", "Book", rng.choice(BOOKS), fields)),
         (14, ("touch", "Author", rng.choice(AUTHORS))),
@@ -144,6 +167,10 @@ def random_step(rng):
         (2, ("fail", "Book", "")),
     ]
     return rng.choices([it for _, it in weighted], [it for it, _ in weighted])[0]
+
+
+def random_paths(rng):
+    return True if rng.random() < 0.3 else rng.sample(PATHS, rng.randrange(5))
 
 
 def random_values(rng, index, least):
@@ -168,18 +195,20 @@ class Replica:
             each.ask(frames.restore({}))
 
     def run(self, steps, index):
-        outcomes = self.worker.apply(("run", [steps], CallInfo()), index=index, clock_ms=index)
+        """Run an atomic call. Return the books that it saw and their count; `None` if it fails."""
+        call = "run_and_look", [steps], CallInfo()
+        outcomes = self.worker.apply(call, index=index, clock_ms=index)
         (outcome,) = (it for it in outcomes if not isinstance(it, Emitted))
-        return not isinstance(outcome, Raised)
+        return None if isinstance(outcome, Raised) else outcome
 
-    def pages(self, search):
+    def pages(self, search, of="lending.Book"):
         """Run a search in pages of random sizes, and return all their results together."""
         found = []
         while True:
             self.worker.number += 1
             arguments = search._replace(limit=self.rng.choice([1, 2, 5, 1000])).arguments()
             call = self.worker.number, ("__concoordfind__", (), arguments, CallInfo())
-            outcome = self.worker.ask(frames.read([call], of="lending.Book"))[1][0][1]
+            outcome = self.worker.ask(frames.read([call], of=of))[1][0][1]
             assert not isinstance(outcome, Raised), outcome
             page, cursor = outcome
             found += [page] if search.counts else page
@@ -229,24 +258,59 @@ def check_search(rng, replica, model):
     assert [(key[len(values) :], name, result) for name, key, result, _ in found] == expected, (
         search
     )
+    paths = random_paths(rng)
+    found = replica.pages(search._replace(fields=paths))
+    expected = [(name, fields_of(model.books[name], paths)) for _, name in rows[offset:]]
+    assert [(name, fields) for name, *_, fields in found] == expected, (search, paths)
     if len(values) < len(index.attributes):
         expected = list(dict.fromkeys(rest[0] for rest, _ in rows))[offset:]
         assert replica.pages(search._replace(is_distinct=True)) == expected, search
+        counts = collections.Counter(rest[0] for rest, _ in rows)
+        found = replica.pages(search._replace(is_distinct=True, with_counts=True))
+        assert found == [(it, counts[it], None) for it in expected], search
     return len(rows) * bool(where)
+
+
+def check_search_of_class(rng, replica, model):
+    """Compare a random search of a class with the model. Return its number of rows."""
+    cls, possible = rng.choice([(Book, BOOKS), (Book, BOOKS), (Author, AUTHORS)])
+    objects = model.objects[cls.__name__]
+    values = rng.choice([(), (), (rng.choice(possible),), (any_of(rng.choices(possible, k=9)),)])
+    names = [name for name in sorted(objects) if all(matches(name, it) for it in values)]
+    bounds = {}
+    for bound in () if values else ("start", "stop", "prefix"):
+        if rng.random() < 0.3:
+            bounds[bound] = rng.choice(possible)[: rng.randrange(4)]
+    names = [it for it in names if bounds.get("start", "") <= it < bounds.get("stop", "z")]
+    names = [it for it in names if it.startswith(bounds.get("prefix", ""))]
+    search = Search.of("find", cls, values, {**bounds, "reverse": rng.random() < 0.5})
+    of = f"lending.{cls.__name__}"
+    assert sum(replica.pages(search._replace(counts=True), of)) == len(names), search
+    search = search._replace(offset=rng.choice([0, 0, 1, 3]), fields=random_paths(rng))
+    expected = [
+        (name, (name,), fields_of(objects[name] if cls is Book else {}, search.fields))
+        for name in sorted(names, reverse=search.reverse)[search.offset :]
+    ]
+    found = [(name, key, fields) for name, key, *_, fields in replica.pages(search, of)]
+    assert found == expected, search
+    return len(found)
 
 
 def run(seed, replicas):
     rng, model, filtered_rows = random.Random(seed), Model(), 0
+    rows_of_classes = 0
     for index in range(1, 200):
         steps = [random_step(rng) for _ in range(rng.randint(1, 3))]
-        succeeds = model.run(steps)
-        assert [it.run(steps, index) for it in replicas] == [succeeds] * 2, steps
+        seen = (model.seen, len(model.seen)) if model.run(steps) else None
+        assert [it.run(steps, index) for it in replicas] == [seen] * 2, steps
         if rng.random() < 0.1:
             assert replicas[0].checkpoint() == replicas[1].checkpoint()
             for each in replicas if rng.random() < 0.2 else ():
                 each.upgrade(index)
         filtered_rows += check_search(rng, rng.choice(replicas), model)
+        rows_of_classes += check_search_of_class(rng, rng.choice(replicas), model)
     assert filtered_rows > 0
+    assert rows_of_classes > 0
     everything = [("Book", it) for it in BOOKS] + [("Author", it) for it in AUTHORS]
     assert replicas[0].run([("remove", *it) for it in everything], 200)
     left = [key for of, key in replicas[0].checkpoint() if of == "lending.Book"]

@@ -24,7 +24,7 @@ use jiff::Timestamp;
 use thiserror::Error;
 
 use crate::expiry::Expiry;
-use crate::rights::{Right, Rights, quote};
+use crate::rights::{Right, Rights, Scope, quote};
 
 /// Maximum bytes of the name of a client or operator.
 const NAME_BYTES_MAX: usize = 64;
@@ -89,17 +89,23 @@ impl Identity {
         }
     }
 
-    /// Checks whether this identity may read all objects of a class, with all methods.
+    /// Checks whether this identity has a right for several objects or methods at once.
     ///
     /// # Errors
     /// If a client lacks the right.
-    pub fn check_class(&self, class: &str) -> Result<(), MissingRight> {
+    pub fn check_scope(&self, right: Right, scope: Scope<'_>) -> Result<(), MissingRight> {
         match self {
-            Self::Client { name, rights, until, .. } if !rights.allows_class(class) => {
-                let pattern = format!("{}/*", quote(class.rsplit('.').next().unwrap_or(class)));
+            Self::Client { name, rights, until, .. } if !rights.allows_scope(right, scope) => {
+                let class = quote(scope.class.rsplit('.').next().unwrap_or(scope.class));
+                let objects = format!("{class}/{}", scope.object.map_or_else(|| "*".into(), quote));
+                let method = match (scope.object, scope.method) {
+                    (_, Some(method)) => format!(".{}", quote(method)),
+                    (Some(_), None) => ".*".into(),
+                    (None, None) => String::new(),
+                };
                 Err(MissingRight {
-                    missing: format!("{} {pattern}", Right::Read.name()),
-                    command: command(name, rights, *until, Right::Read, &pattern),
+                    missing: format!("{} {objects}{method}", right.name()),
+                    command: command(name, rights, *until, right, &objects),
                     client: name.clone(),
                 })
             }

@@ -76,6 +76,17 @@ impl Right {
     }
 }
 
+/// Several objects or methods of one class, which a single request reads.
+#[derive(Clone, Copy, Debug)]
+pub struct Scope<'a> {
+    /// The dotted name of the class.
+    pub class: &'a str,
+    /// The name of one object; `None` for all objects.
+    pub object: Option<&'a str>,
+    /// The name of one method or attribute; `None` for all of them.
+    pub method: Option<&'a str>,
+}
+
 /// The rights of a client. It has no others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rights(Vec<(Right, Pattern)>);
@@ -136,11 +147,13 @@ impl Rights {
         )
     }
 
-    /// Returns whether one pattern covers all methods of all objects of a class.
-    pub(crate) fn allows_class(&self, class: &str) -> bool {
-        self.readable().any(|it| {
-            [&it.object, &it.method].iter().all(|wildcard| wildcard.0 == ["", ""])
-                && it.covers(class, "")
+    /// Returns whether one pattern gives the right for all that `scope` covers.
+    pub(crate) fn allows_scope(&self, right: Right, scope: Scope<'_>) -> bool {
+        let mut granted = self.iter().filter(|(granted, _)| granted.includes(right));
+        granted.any(|(_, pattern)| {
+            pattern.object.matches_each(scope.object)
+                && pattern.method.matches_each(scope.method)
+                && pattern.covers(scope.class, scope.method.unwrap_or_default())
         })
     }
 
@@ -247,6 +260,11 @@ impl Wildcard {
     fn new(text: &str) -> Option<Self> {
         let decode = |piece| Some(percent_decode_str(piece).decode_utf8().ok()?.into_owned());
         text.split('*').map(decode).collect::<Option<_>>().map(Self)
+    }
+
+    /// Whether this matches a text, or for `None` every text.
+    fn matches_each(&self, text: Option<&str>) -> bool {
+        text.map_or_else(|| self.0 == ["", ""], |text| self.matches(text))
     }
 
     fn matches(&self, text: &str) -> bool {
@@ -388,7 +406,9 @@ mod tests {
             [false, false, false, true, false]
         );
         assert!(!rights.allows_all(Right::Read));
-        assert!(!rights.allows_class("C"));
+        assert!(
+            !rights.allows_scope(Right::Read, Scope { class: "C", object: None, method: None })
+        );
         assert_eq!(rights.next_start("C", None, "m"), None);
     }
 }

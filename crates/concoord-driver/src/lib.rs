@@ -74,6 +74,7 @@ pub use self::worker::check_client_is_allowed;
 /// Adds the classes, functions and constants of the driver to the extension module.
 pub fn add_to(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<calls::functions::Running>()?;
+    module.add_class::<collections::class_objects::ClassObjects>()?;
     module.add_class::<collections::items::StoredItems>()?;
     module.add_class::<collections::record_range::RecordRange>()?;
     module.add_class::<formats::contents::Contents>()?;

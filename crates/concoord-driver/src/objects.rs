@@ -17,6 +17,7 @@ pub(crate) mod key_kinds;
 pub(crate) mod keys;
 pub(crate) mod mappings;
 mod named_objects;
+pub(crate) mod names;
 mod object_records;
 pub(crate) mod pairs;
 pub(crate) mod patch;

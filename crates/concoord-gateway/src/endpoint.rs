@@ -13,7 +13,7 @@ pub(crate) enum Endpoint<'a> {
     Read(&'a str, &'a str),
     Transaction,
     Edit(&'a str),
-    /// A class and its index.
+    /// A class and its index. The index is empty for a search of the whole class.
     Find(&'a str, &'a str),
     Distinct(&'a str, &'a str),
     Events(&'a str),
@@ -70,8 +70,10 @@ impl<'a> Endpoint<'a> {
             ("POST", ["call", class, method]) => Self::Call(class, method),
             ("GET", ["call", class, method]) => Self::Read(class, method),
             ("POST", ["transaction"]) => Self::Transaction,
+            ("GET", ["find", class]) => Self::Find(class, ""),
             ("GET", ["find", class, index]) => Self::Find(class, index),
             ("GET", ["distinct", class, index]) => Self::Distinct(class, index),
+            ("GET", ["count", class]) => Self::Json(Json::Count(class, "")),
             ("GET", ["count", class, index]) => Self::Json(Json::Count(class, index)),
             ("GET", ["events", class]) => Self::Events(class),
             ("GET", ["watch", class]) => Self::Watch(class),

@@ -1,11 +1,11 @@
-//! The HTTP routes that search an index of a hosted class: `find`, `distinct` and `count`.
+//! The HTTP routes that search a hosted class or its index: `find`, `distinct` and `count`.
 //!
 //! The values in a URL are texts. The gateway passes them on unchanged, and the worker converts
 //! them to the types of the index's keys.
 
 use std::time::Duration;
 
-use concoord::{Filter, Find, Value};
+use concoord::{Fields, Filter, Find, Value};
 use concoord_json::search_texts::{self, Condition};
 use hyper::http::request::Parts;
 use serde_json::{Value as Json, json};
@@ -25,7 +25,7 @@ const REPEATED: [&str; 3] = ["value", "any_of", "where"];
 /// no value. Each may occur only once.
 const BOUNDS: [&str; 3] = ["start", "stop", "prefix"];
 
-/// Searches an index, and returns one page of matching rows as JSON, with the cursor of the next
+/// Searches a class or an index, and returns one page of matching rows as JSON, with the cursor of the next
 /// page.
 pub(crate) async fn find(
     head: &Parts,
@@ -33,10 +33,15 @@ pub(crate) async fn find(
     index: (&str, &str),
     timeout: Duration,
 ) -> Result<String, Problem> {
-    let names = ["reverse", "limit", "offset", "after", "plain", "call", "args"];
-    let (mut find, [page @ .., call, args]) = parse(head, token_client, index, names).await?;
+    let names = ["reverse", "limit", "offset", "after", "plain", "call", "args", "fields"];
+    let (mut find, [page @ .., call, args, fields]) =
+        parse(head, token_client, index, names).await?;
     let form = select_page(&mut find, page)?;
     find.call = call;
+    find.fields = fields.map(|text| match &*text {
+        "*" => Fields::All,
+        paths => Fields::Paths(paths.split(',').map(String::from).collect()),
+    });
     if let Some(args) = args {
         find.args = search_texts::arguments(&args).map_err(bad_request)?;
     }
@@ -46,19 +51,26 @@ pub(crate) async fn find(
 }
 
 /// Returns one page of distinct values as JSON. They are the values of the first index attribute
-/// for which the search has no value.
+/// for which the search has no value. With `counts`, each is a pair of the value and its number of
+/// rows.
 pub(crate) async fn distinct(
     head: &Parts,
     token_client: &TokenClient,
     index: (&str, &str),
     timeout: Duration,
 ) -> Result<String, Problem> {
-    let names = ["reverse", "limit", "offset", "after", "plain"];
-    let (mut find, page) = parse(head, token_client, index, names).await?;
+    let names = ["reverse", "limit", "offset", "after", "plain", "counts"];
+    let (mut find, [page @ .., counts]) = parse(head, token_client, index, names).await?;
     let form = select_page(&mut find, page)?;
-    let page = token_client.client.distinct_within(&find, timeout).await?;
-    let values = form.write(&Value::List(page.values));
-    Ok(format!("{{\"values\":{values},\"next\":{}}}\n", json!(page.next)))
+    let (values, next) = if flag("counts", counts.as_deref())? {
+        let page = token_client.client.distinct_counts_within(&find, timeout).await?;
+        (page.counts.into_iter().map(Value::from).collect(), page.next)
+    } else {
+        let page = token_client.client.distinct_within(&find, timeout).await?;
+        (page.values, page.next)
+    };
+    let values = form.write(&Value::List(values));
+    Ok(format!("{{\"values\":{values},\"next\":{}}}\n", json!(next)))
 }
 
 pub(crate) async fn count(

@@ -14,7 +14,7 @@ use serde_json::{Map, Value as Json, json};
 use crate::problem::Problem;
 use crate::query::{flag, name_in_query};
 use crate::request::parameters_and;
-use crate::tokens::TokenClient;
+use crate::tokens::{Classes, TokenClient};
 
 /// Maximum depth of an annotation that is translated. Deeper parts allow any value.
 const DEPTH_MAX: usize = 8;
@@ -40,12 +40,10 @@ pub(crate) async fn document(head: &Parts, token_client: &TokenClient) -> Result
     for (name, schema) in hosted["components"].as_object().into_iter().flatten() {
         document["components"]["schemas"][name] = schema.clone();
     }
-    let searches = ["find", "count", "distinct"].map(|kind| {
-        let paths = document["paths"].as_object_mut();
-        let general =
-            paths.and_then(|it| it.shift_remove(&format!("/v1/{kind}/{{class}}/{{index}}")));
-        (kind, general.unwrap_or_default()["get"].take())
-    });
+    let searches = ["find", "count", "distinct"]
+        .map(|kind| (kind, take_get(&mut document, &format!("/v1/{kind}/{{class}}/{{index}}"))));
+    let searches_of_class = ["find", "count"]
+        .map(|kind| (kind, take_get(&mut document, &format!("/v1/{kind}/{{class}}"))));
     let mut tags = Vec::new();
     for interface in classes.all() {
         if is_only_own && interface.class.starts_with("concoord.") {
@@ -60,6 +58,12 @@ pub(crate) async fn document(head: &Parts, token_client: &TokenClient) -> Result
             "x-built-in": builtin::interface(&interface.class).is_some(),
             "x-indexes": indexes,
         }));
+        if is_hosted(interface, &hosted, &classes) {
+            for (kind, general) in &searches_of_class {
+                document["paths"][format!("/v1/{kind}/{class}")]["get"] =
+                    search_of_class(general.clone(), class);
+            }
+        }
         for (name, index) in &indexes {
             for (kind, general) in &searches {
                 document["paths"][format!("/v1/{kind}/{class}/{name}")]["get"] =
@@ -145,6 +149,32 @@ fn read(mut post: Json, schemas: &Schemas) -> Json {
     post["parameters"] = parameters.into();
     post.as_object_mut().and_then(|fields| fields.shift_remove("requestBody"));
     post
+}
+
+/// Whether a class is a hosted one. Only the `schemas` tell those from embedded classes, so without
+/// schemas, each class counts that is not built in.
+fn is_hosted(interface: &Interface, schemas: &Json, classes: &Classes) -> bool {
+    if classes.has_json_types() {
+        schemas.get("classes").and_then(|it| it.get(&interface.class)).is_some()
+    } else {
+        builtin::interface(&interface.class).is_none()
+    }
+}
+
+/// Removes a path from the fixed part, and returns its `GET` as a template.
+fn take_get(document: &mut Json, path: &str) -> Json {
+    let paths = document.get_mut("paths").and_then(Json::as_object_mut);
+    let mut item = paths.and_then(|it| it.shift_remove(path)).unwrap_or_default();
+    item.get_mut("get").map(Json::take).unwrap_or_default()
+}
+
+/// Turns the `GET` for any hosted class into that of one.
+#[expect(clippy::indexing_slicing, reason = "these are objects, and a missing key gives null")]
+fn search_of_class(mut get: Json, class: &str) -> Json {
+    let kind = get["operationId"].as_str().unwrap_or_default();
+    get["operationId"] = format!("{kind}.{}", class.replace('.', "_")).into();
+    get["tags"] = json!([class]);
+    get
 }
 
 /// Turns the `GET` for any index into that of one.

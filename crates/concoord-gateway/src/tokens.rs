@@ -275,7 +275,7 @@ impl Classes {
         self.has_json_types() && builtin::interface(&interface.class).is_none()
     }
 
-    fn has_json_types(&self) -> bool {
+    pub(crate) fn has_json_types(&self) -> bool {
         self.version >= Version::V2 && self.compat != Compat::V2_0
     }
 

@@ -13,6 +13,10 @@
 //! Replicas of release 2.2 take such a name for a private method. So the log contains no such call
 //! before cluster version 4.
 
+/// The method name that reads all public stored attributes of an object, as `concoord.fields` does.
+/// Workers know it from cluster version 5 on.
+pub const ALL_STORED: &str = "_stored:*";
+
 /// What an access to an attribute of a hosted object is allowed to do. Each variant also allows
 /// everything that the earlier variants allow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -35,6 +35,7 @@ mod authenticator;
 mod authorizer;
 mod keys;
 mod listings;
+mod searched_fields;
 
 pub(crate) use self::audit::{AuditLog, Source};
 pub(crate) use self::authenticator::Authenticator;

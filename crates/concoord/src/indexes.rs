@@ -1,17 +1,18 @@
-//! Searches the indexes of hosted classes.
+//! Searches hosted classes and their indexes.
 
 use concoord_protocol::operation::Operation;
 
 use crate::finding::options_for;
 use crate::{Arguments, CallOptions, Client, Error, ObjectName, Value, ValueError};
 
-/// A search in an index. Begin with [`Find::new`], and set the fields that you need.
+/// A search in an index or a class. Begin with [`Find::new`] or [`Find::in_class`], and set the fields that you need.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Find {
     /// The dotted name of the class.
     pub class: String,
-    /// The name of its index.
+    /// The name of its index. If this is empty, the search finds all objects, and their key is their
+    /// name. That needs cluster version 5.
     pub index: String,
     /// The values of the first attributes of the index. A [`Value::List`] stands for any of its items.
     pub values: Vec<Value>,
@@ -35,6 +36,9 @@ pub struct Find {
     pub call: Option<String>,
     /// The arguments of that method.
     pub args: Vec<Value>,
+    /// The stored attributes that each row has. That needs cluster version 5, and the rights to read
+    /// those attributes. A page of large objects may then have fewer rows than `limit`.
+    pub fields: Option<Fields>,
     /// Whether the values and bounds are texts, which the cluster converts to the types of the keys.
     /// The arguments are then JSON.
     pub has_texts: bool,
@@ -51,12 +55,25 @@ pub struct Filter {
     pub values: Vec<Value>,
 }
 
+/// The stored attributes that a search reads, like `fields` in Python.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fields {
+    /// All public attributes that can be sent.
+    All,
+    /// The values at these paths, such as `data.cents`.
+    Paths(Vec<String>),
+}
+
 /// What a request asks for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wanted {
     Rows,
     Count,
     Distinct,
+    /// Distinct values, each with its number of rows.
+    Counts,
+    /// How many rows after the cursor have the same value as the row of the cursor.
+    RestOfCount,
 }
 
 /// Rows that were read at one moment.
@@ -79,6 +96,33 @@ pub struct ValuePage {
     pub next: Option<String>,
 }
 
+/// Distinct values with their numbers of rows.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct CountPage {
+    /// In the order of the values.
+    pub counts: Vec<ValueCount>,
+    /// The cursor for [`Find::after`], if more values follow.
+    pub next: Option<String>,
+}
+
+/// A value of an attribute, and how many rows of a search have it.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct ValueCount {
+    /// The value.
+    pub value: Value,
+    /// The number of rows.
+    pub count: u64,
+}
+
+/// The reply to one request for distinct values with their counts.
+pub(crate) struct PartialCounts {
+    page: CountPage,
+    /// If the last value has too many rows for one request: the search that counts the others.
+    pub(crate) rest: Option<Find>,
+}
+
 /// An object that a search has found.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
@@ -91,6 +135,8 @@ pub struct Row {
     pub result: Value,
     /// For [`Find::after`].
     pub cursor: String,
+    /// With [`Find::fields`]: each path that the object has, with its value.
+    pub fields: Option<Vec<(String, Value)>>,
 }
 
 impl Find {
@@ -104,9 +150,18 @@ impl Find {
         }
     }
 
-    /// Returns the call for a page. It omits the unused fields that release 2.2 lacks.
+    /// Returns the search for all objects of a class, in the order of their names.
+    #[must_use]
+    pub fn in_class(class: &str) -> Self {
+        Self::new(class, "", [])
+    }
+
+    /// Returns the call for a page. It omits the unused fields that earlier releases lack.
     pub(crate) fn to_call(&self, wanted: Wanted) -> (CallOptions, Arguments) {
-        let counts = wanted == Wanted::Count;
+        let counts = matches!(wanted, Wanted::Count | Wanted::RestOfCount);
+        let is_distinct = matches!(wanted, Wanted::Distinct | Wanted::Counts);
+        let with_counts = matches!(wanted, Wanted::Counts | Wanted::RestOfCount);
+        let paths = if wanted == Wanted::Rows { self.fields.as_ref() } else { None };
         let unless_empty = |items: Vec<Value>| (!items.is_empty()).then_some(Value::Tuple(items));
         let filters = self.filters.iter().map(|Filter { index, values }| {
             Value::Tuple(vec![index.as_str().into(), Value::Tuple(values.clone())])
@@ -127,7 +182,9 @@ impl Find {
             ("prefix", self.prefix.clone().map(Value::Str)),
             ("offset", (self.offset > 0 && !counts).then(|| self.offset.into())),
             ("args", unless_empty(self.args.clone())),
-            ("is_distinct", (wanted == Wanted::Distinct).then_some(Value::Bool(true))),
+            ("is_distinct", is_distinct.then_some(Value::Bool(true))),
+            ("with_counts", with_counts.then_some(Value::Bool(true))),
+            ("fields", paths.map(Fields::to_value)),
         ];
         let keyword =
             fields.into_iter().filter_map(|(name, value)| Some((name.into(), value?))).collect();
@@ -143,16 +200,60 @@ impl Find {
     }
 }
 
+impl Fields {
+    fn to_value(&self) -> Value {
+        match self {
+            Self::All => Value::Bool(true),
+            Self::Paths(paths) => Value::Tuple(paths.iter().cloned().map(Value::Str).collect()),
+        }
+    }
+}
+
 impl Page {
     pub(crate) fn read(page: Value) -> Result<Self, Error> {
         let [rows, next] = fields(page)?;
-        let rows = items(rows)?.into_iter().map(|row| {
-            let [Value::Str(name), key, result, Value::Str(cursor)] = fields(row)? else {
-                return Err(malformed());
-            };
-            Ok(Row { name, key: items(key)?, result, cursor })
-        });
+        let rows = items(rows)?.into_iter().map(Row::read);
         Ok(Self { rows: rows.collect::<Result<_, _>>()?, next: next.to() })
+    }
+}
+
+impl Row {
+    fn read(row: Value) -> Result<Self, Error> {
+        let mut parts = items(row)?;
+        let paths = match parts.pop_if(|last| matches!(last, Value::Map(_))) {
+            Some(Value::Map(pairs)) => {
+                let named = pairs.into_iter().map(|(path, value)| Some((path.to()?, value)));
+                Some(named.collect::<Option<_>>().ok_or_else(malformed)?)
+            }
+            _ => None,
+        };
+        let [Value::Str(name), key, result, Value::Str(cursor)] = fields(Value::List(parts))?
+        else {
+            return Err(malformed());
+        };
+        Ok(Self { name, key: items(key)?, result, cursor, fields: paths })
+    }
+}
+
+impl PartialCounts {
+    pub(crate) fn read(find: &Find, page: Value) -> Result<Self, Error> {
+        let [triples, next] = fields(page)?;
+        let mut counts = Vec::new();
+        let mut rest = None;
+        for triple in items(triples)? {
+            let [value, count, after] = fields(triple)?;
+            counts.push(ValueCount { value, count: count.to().ok_or_else(malformed)? });
+            rest = after.to().map(|after| Find { after: Some(after), ..find.clone() });
+        }
+        Ok(Self { page: CountPage { counts, next: next.to() }, rest })
+    }
+
+    /// Returns the page, after adding the result of the search `rest` to its last count.
+    pub(crate) fn complete(mut self, rest: u64) -> CountPage {
+        if let Some(last) = self.page.counts.last_mut() {
+            last.count += rest;
+        }
+        self.page
     }
 }
 
@@ -163,16 +264,27 @@ impl ValuePage {
     }
 }
 
-/// A dict with the four fields.
+/// A dict with the fields of the row. It has the key `fields` only if the search asked for fields.
 impl From<Row> for Value {
-    fn from(Row { name, key, result, cursor }: Row) -> Self {
-        let fields = [
-            ("name", name.into()),
-            ("key", Self::List(key)),
-            ("result", result),
-            ("cursor", cursor.into()),
+    fn from(Row { name, key, result, cursor, fields }: Row) -> Self {
+        let mut pairs = vec![
+            ("name".into(), name.into()),
+            ("key".into(), Self::List(key)),
+            ("result".into(), result),
+            ("cursor".into(), cursor.into()),
         ];
-        Self::Map(fields.map(|(name, value)| (name.into(), value)).into())
+        if let Some(fields) = fields {
+            let paths = fields.into_iter().map(|(path, value)| (path.into(), value));
+            pairs.push(("fields".into(), Self::Map(paths.collect())));
+        }
+        Self::Map(pairs)
+    }
+}
+
+/// A list of the value and its count.
+impl From<ValueCount> for Value {
+    fn from(ValueCount { value, count }: ValueCount) -> Self {
+        Self::List(vec![value, count.into()])
     }
 }
 
@@ -206,14 +318,33 @@ impl Client {
         ValuePage::read(self.read_index(find, Wanted::Distinct)?)
     }
 
+    /// Like [`Client::distinct`], with the number of rows for each value. The page ends early if its
+    /// values have over 100,000 rows. This needs cluster version 5.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub fn distinct_counts(&self, find: &Find) -> Result<CountPage, Error> {
+        let partial = PartialCounts::read(find, self.read_index(find, Wanted::Counts)?)?;
+        let rest = match &partial.rest {
+            Some(rest) => self.add_up(rest, Wanted::RestOfCount)?,
+            None => 0,
+        };
+        Ok(partial.complete(rest))
+    }
+
     /// Returns how many rows all pages of a search have. Beyond 100,000, it makes several requests.
     ///
     /// # Errors
     /// See [`Error`].
     pub fn count(&self, find: &Find) -> Result<u64, Error> {
+        self.add_up(find, Wanted::Count)
+    }
+
+    /// Repeats a request that counts until all rows are counted.
+    fn add_up(&self, find: &Find, wanted: Wanted) -> Result<u64, Error> {
         let (mut rest, mut total) = (find.clone(), 0);
         loop {
-            let counted = self.read_index(&rest, Wanted::Count)?;
+            let counted = self.read_index(&rest, wanted)?;
             total += rest.advance(counted)?;
             if rest.after.is_none() {
                 return Ok(total);

@@ -147,7 +147,7 @@ pub use concoord_protocol::value::{
 pub use error::{Attempts, Error};
 pub use events::{Event, EventKeys, EventOptions, Events, EventsError};
 pub use finding::Objects;
-pub use indexes::{Filter, Find, Page, Row, ValuePage};
+pub use indexes::{CountPage, Fields, Filter, Find, Page, Row, ValueCount, ValuePage};
 #[doc(hidden)]
 pub use names::message as dns_message;
 #[doc(hidden)]

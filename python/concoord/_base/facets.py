@@ -113,6 +113,10 @@ class Facet(NamedTuple):
         return f"_{self.reach.name.lower()}:{self.name}{'()' if self.is_called else ''}"
 
 
+ALL_STORED = Facet(Reach.STORED, "*", is_called=False)
+"""The call of `concoord.fields`, which reads all public stored attributes of an object."""
+
+
 class BeyondReachError(AttributeError):
     """The reach of the call is too low to read this attribute.
 

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 AN_INDEX = "an index, such as Order.by_customer"
+AN_INDEX_OR_CLASS = f"{AN_INDEX}, or a class"
 
 
 class Each(NamedTuple):

@@ -8,27 +8,33 @@ value, and is what a client sends.
 
 from __future__ import annotations
 
+import functools
 import inspect
 import math
-from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict, TypeVar
 
 from concoord._base import rules
 from concoord._base.argument_types import check_type
 from concoord._base.index import AN_INDEX, Index
 from concoord._base.old_names import keep_old_name
-from concoord._concoord import sort_key
+from concoord._base.paths import Path
+from concoord._concoord import index_key, sort_key
 from concoord.exception import TooLargeError
 
 PAGE_ROWS_MAX = 1000
 COUNTED_MAX = 100_000
 """One request counts at most this many objects, and returns at most `PAGE_ROWS_MAX` rows."""
 
-RANGES_MAX = 1000
-"""The limit for the number of combinations of the values in all `any_of` arguments.
+RANGES_MAX = 10_000
+"""The limit for the number of combinations of the distinct values in all `any_of` arguments.
 
-It applies to the search itself, and separately to each condition of `where`.
+It applies to the search itself, and separately to all conditions of `where` together.
 """
 
+RANGES_MAX_IN_VERSION_4 = 1000
+"""The limit up to cluster version 4. It counts repeated values, and applies to each condition."""
+
+FIELDS_MAX = 100
 CONDITIONS_MAX = 8
 OFFSET_MAX = 200_000
 
@@ -40,7 +46,7 @@ _CURSOR_CHARS_MAX = 8192
 F = TypeVar("F", bound="Callable[..., Any]")
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     Where = Iterable[Sequence[object]]
     """The type of `where=`: a list of conditions, such as `[(Article.by_tag, "tea")]`.
@@ -67,19 +73,27 @@ class _PageOptions(CountOptions, total=False):
 class DistinctOptions(_PageOptions, total=False):
     """The options of `distinct`."""
 
+    counts: bool
+
 
 class FindOptions(_PageOptions, total=False):
-    """The options of `find`."""
+    """The options of a `find` that returns each object as a `Row`."""
 
     after: str | None
     call: str | None
     args: Sequence[object]
 
 
+class FindFieldsOptions(FindOptions):
+    """The options of a `find` that returns each object as a `FieldsRow`."""
+
+    fields: Sequence[str] | Literal[True]
+
+
 _OPTIONS: dict[str, Mapping[str, object]] = {
     "count": CountOptions.__annotations__,
     "distinct": DistinctOptions.__annotations__,
-    "find": FindOptions.__annotations__,
+    "find": FindFieldsOptions.__annotations__,
 }
 """For each search function, a dict whose keys are the names of its options."""
 
@@ -99,19 +113,39 @@ class AnyOf:
 
 
 class Row(NamedTuple):
-    """One result of a search: an object that was found in the index."""
+    """One result of a search: an object that was found in an index or in its class."""
 
     name: str
     key: tuple[Any, ...]
-    """The object's value for each attribute of the index."""
+    """The object's value for each attribute of the index. In a search of a class, `(name,)`."""
     result: Any
     """The result of the method that `call=` names, for this object. `None` without `call=`."""
     cursor: str
     """Pass this as `after=` to the same search, to continue after this row."""
 
 
+class FieldsRow(NamedTuple):
+    """One result of a search with `fields=`. The first four fields are those of `Row`."""
+
+    name: str
+    key: tuple[Any, ...]
+    result: Any
+    cursor: str
+    fields: dict[str, Any]
+    """A copy of the value at each path. The dict lacks the paths that the object lacks."""
+
+
 # Hosted objects may store rows, so pickles must name the class by its stable, public module.
-Row.__module__ = "concoord"
+Row.__module__ = FieldsRow.__module__ = "concoord"
+
+
+class ValueCount(NamedTuple):
+    """A distinct value and its number of rows, as one request has counted them."""
+
+    value: Any
+    rows: int
+    rest: str | None
+    """If the value has too many rows for one request: the cursor at which the count continues."""
 
 
 class Search(NamedTuple):
@@ -121,6 +155,7 @@ class Search(NamedTuple):
     """
 
     index_name: str
+    """Empty in a search of a class, whose only attribute is the name of the object."""
     values: tuple[Any, ...] = ()
     """The values for the first attributes of the index. A list among them stands for `any_of`."""
     start: Any = None
@@ -148,12 +183,24 @@ class Search(NamedTuple):
 
     The values belong to the first attribute of the index for which `values` has no value.
     """
+    with_counts: bool = False
+    """Whether each distinct value comes with its number of rows: the option `counts` of `distinct`.
+
+    Each result is then a `ValueCount`. With `counts` in place of `is_distinct`, the request asks
+    for the rest of a count: the rows after the cursor that have the same value as the cursor.
+    """
+    fields: Sequence[str] | Literal[True] | None = None
+    is_restricted: bool = False
+    """Whether the paths of `fields` may pass only through values that can be sent.
+
+    The server sets this if the client's token may not see the whole state of the objects.
+    """
 
     @classmethod
     def of(
         cls,
         function: str,
-        index: Index | str,
+        index: Index | str | type,
         values: tuple[object, ...],
         options: Mapping[str, Any],
     ) -> Search:
@@ -164,12 +211,16 @@ class Search(NamedTuple):
         for option in options:
             if option not in _OPTIONS[function]:
                 raise TypeError(f"{function}() got an unexpected keyword argument {option!r}")
-        check_type("index", index, Index | str, "an index, or a name such as 'shop.User.by_email'")
+        expected = "a class, an index, or a name such as 'shop.User.by_email'"
+        check_type("index", index, Index | str | type, expected)
         given = dict(options)
         given["where"] = tuple(_condition(index, it) for it in options.get("where") or ())
+        given["with_counts"] = options.get("counts", False)
         given["counts"] = function == "count"
         given["is_distinct"] = function == "distinct"
-        name = index.rpartition(".")[2] if isinstance(index, str) else index.name
+        if options.get("fields") is False:
+            del given["fields"]
+        name = _index_name(index)
         search = cls(name, _with_lists(index, values), **given)
         search.check()
         return search
@@ -203,10 +254,18 @@ class Search(NamedTuple):
             raise TypeError("args needs call=, the method that gets them")
         if len(self.where) > CONDITIONS_MAX:
             raise TooLargeError(f"where may have at most {CONDITIONS_MAX} conditions")
-        for values in self.values, *(values for _, values in self.where):
-            if _combinations(values[:_VALUES_MAX]) > RANGES_MAX:
-                message = f"any_of may have at most {RANGES_MAX:,} values, or their combinations"
-                raise TooLargeError(message)
+        _check_combinations(self)
+        check_type("counts", self.with_counts, bool, "a bool")
+        if self.fields is not None and self.fields is not True:
+            _check_paths(self.fields)
+        if not self.index_name and rules.current.has_field_searches:
+            _check_search_of_class(self)
+
+    def rows(self, page: Iterable[Iterable[Any]]) -> Iterator[Any]:
+        """Convert the tuples of a page to instances of `Row` or `FieldsRow`."""
+        # This takes half the time of `Row._make`.
+        create = functools.partial(tuple.__new__, Row if self.fields is None else FieldsRow)
+        return map(create, page)
 
 
 def with_search_options(function: F) -> F:
@@ -220,11 +279,75 @@ def with_search_options(function: F) -> F:
     return function
 
 
+def _index_name(index: Index | str | type) -> str:
+    if isinstance(index, type):
+        return ""
+    return index.rpartition(".")[2] if isinstance(index, str) else index.name
+
+
+def _check_combinations(search: Search) -> None:
+    own = _combinations(search.values)
+    of_conditions = [_combinations(values) for _, values in search.where]
+    if max([own, *of_conditions]) > ranges_max():
+        raise TooLargeError(
+            f"any_of may have at most {ranges_max():,} values, or their combinations"
+        )
+    if sum(of_conditions) > RANGES_MAX:
+        raise TooLargeError(
+            f"the conditions of where may have at most {RANGES_MAX:,} values in all"
+        )
+
+
+def ranges_max() -> int:
+    """Return how many combinations of the values in `any_of` the cluster version allows."""
+    return RANGES_MAX if rules.current.has_field_searches else RANGES_MAX_IN_VERSION_4
+
+
 def _combinations(values: tuple[Any, ...]) -> int:
-    return math.prod(len(it) or 1 for it in values if type(it) is list)
+    lists = [it for it in values[:_VALUES_MAX] if type(it) is list]
+    number = math.prod(len(it) or 1 for it in lists)
+    if number <= RANGES_MAX_IN_VERSION_4 or not rules.current.has_field_searches:
+        return number
+    return math.prod(len(distinct_values(it)) or 1 for it in lists)
 
 
-def _condition(searched: Index | str, given: Any) -> tuple[str, tuple[Any, ...]]:
+def distinct_values(values: Iterable[object]) -> list[object]:
+    """Return the values of an `any_of`, without those that are the same key as an earlier one.
+
+    Stop at the first value beyond `RANGES_MAX`, since a search refuses such a list anyway.
+    """
+    by_key: dict[bytes, object] = {}
+    for value in values:
+        by_key.setdefault(index_key((value,)), value)
+        if len(by_key) > RANGES_MAX:
+            break
+    return list(by_key.values())
+
+
+def _check_paths(fields: Sequence[str]) -> None:
+    check_type("fields", fields, list | tuple, "True, or a list such as ['customer', 'data.cents']")
+    if len(fields) > FIELDS_MAX:
+        raise TooLargeError(f"fields may have at most {FIELDS_MAX} paths: use fields=True")
+    for text in fields:
+        if not Path(text).is_public:
+            raise ValueError(f"the path {text!r:.200} is private: let a read-only method return it")
+
+
+def _check_search_of_class(search: Search) -> None:
+    if search.is_distinct or search.with_counts:
+        raise TypeError("distinct needs an index, such as Order.by_customer, and not a class")
+    if search.where:
+        raise TypeError("where needs a search in an index: search the index of one condition")
+    has_bound = any(it is not None for it in (search.start, search.stop, search.prefix))
+    if len(search.values) + has_bound > 1:
+        raise TypeError(
+            "the only key of a class is the name: give one name, any_of, or start, stop and prefix"
+        )
+    check_type("start", search.start, str | None, "a str, since names sort as texts")
+    check_type("stop", search.stop, str | None, "a str, since names sort as texts")
+
+
+def _condition(searched: Index | str | type, given: Any) -> tuple[str, tuple[Any, ...]]:
     if not isinstance(given, tuple | list) or not given[1:]:
         raise TypeError("where takes a list of conditions, such as [(Article.by_tag, 'tea')]")
     index, *values = given
@@ -236,7 +359,7 @@ def _condition(searched: Index | str, given: Any) -> tuple[str, tuple[Any, ...]]
     return index.name, _with_lists(index, values)
 
 
-def _with_lists(index: Index | str, values: Sequence[object]) -> tuple[Any, ...]:
+def _with_lists(index: Index | str | type, values: Sequence[object]) -> tuple[Any, ...]:
     for value in (it for it in values if type(it) is list):
         try:
             sort_key(value)

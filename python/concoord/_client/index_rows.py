@@ -1,10 +1,11 @@
-"""Reads what a search finds in an index, page by page."""
+"""Reads what a search finds in a cluster, page by page."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from concoord._base.block import refuse_in_transaction
+from concoord._base.index import Index
 from concoord._base.interface import FIND
 from concoord._client import class_identity
 from concoord._client.blocking import finish
@@ -13,23 +14,28 @@ from concoord._client.search_pages import Pages
 from concoord.exception import NoSuchMethodError, RefusedError
 
 if TYPE_CHECKING:
+    import typing_extensions
     from typing_extensions import Self
 
-    from concoord._base.index import Index
     from concoord._base.search import Row, Search
     from concoord._concoord import Client
 
+    # Python 3.10 has no defaults of type variables. A plain `Rows` must still mean `Rows[Row]`.
+    R_co = typing_extensions.TypeVar("R_co", covariant=True, default=Row)
+else:
+    R_co = TypeVar("R_co", covariant=True)
 
-class Rows(Pages):
+
+class Rows(Pages, Generic[R_co]):
     """The rows of a search, for `for` or `async for`. It reads each page when needed."""
 
     __slots__ = ("_client",)
 
-    def __init__(self, client: Client, index: Index | str, search: Search) -> None:
+    def __init__(self, client: Client, index: Index | str | type, search: Search) -> None:
         """Take a search that `Search.of` has checked."""
         super().__init__(search)
-        cls = index.rpartition(".")[0] if isinstance(index, str) else index.owner
-        if not cls:
+        cls = index.owner if isinstance(index, Index) else index
+        if isinstance(index, str) and not (cls := index.rpartition(".")[0]):
             raise ValueError(
                 f"{index!r} lacks the class: write a name such as 'shop.User.by_email'"
             )
@@ -43,22 +49,22 @@ class Rows(Pages):
         """Return the iterator itself."""
         return self
 
-    def __next__(self) -> Row:
+    def __next__(self) -> R_co:
         """Return the next row."""
         if not self._page and not finish(self._has_next(is_awaited=False)):
             raise StopIteration
-        row: Row = self._page.popleft()
+        row: R_co = self._page.popleft()
         return row
 
     def __aiter__(self) -> Self:
         """Return the iterator itself."""
         return self
 
-    async def __anext__(self) -> Row:
+    async def __anext__(self) -> R_co:
         """Return the next row, and let other tasks run while a page is read."""
         if not await self._has_next(is_awaited=True):
             raise StopAsyncIteration
-        row: Row = self._page.popleft()
+        row: R_co = self._page.popleft()
         return row
 
     async def _read(self, search: Search, is_awaited: bool) -> Any:

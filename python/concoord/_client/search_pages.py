@@ -6,7 +6,7 @@ import abc
 import collections
 from typing import Any
 
-from concoord._base.search import PAGE_ROWS_MAX, Row, Search
+from concoord._base.search import PAGE_ROWS_MAX, Search, ValueCount
 from concoord.exception import ResultTooLargeError
 
 CALLED_ROWS = 100
@@ -44,9 +44,11 @@ class Pages(abc.ABC):
                     raise
                 self._size = size // 2
                 continue
+            if search.with_counts:
+                page = [await self._pair(search, ValueCount(*it), is_awaited) for it in page]
             # Another task may have read the same page meanwhile.
             if search is self._search:
-                self._page.extend(page if search.is_distinct else map(Row._make, page))
+                self._page.extend(page if search.is_distinct else search.rows(page))
                 self._has_rows |= bool(page)
                 left = search.limit and search.limit - len(page)
                 self._search = search._replace(after=cursor, offset=0, limit=left if cursor else 0)
@@ -62,7 +64,17 @@ class Pages(abc.ABC):
 
     async def _count(self, *, is_awaited: bool) -> int:
         """Return the result of a search that counts."""
-        search = self._search
+        return await self._add_up(self._search, is_awaited)
+
+    async def _pair(self, search: Search, counted: ValueCount, is_awaited: bool) -> tuple[Any, int]:
+        """Return a distinct value with the number of all its rows."""
+        if counted.rest is None:
+            return counted.value, counted.rows
+        rest = search._replace(is_distinct=False, counts=True, after=counted.rest, limit=None)
+        return counted.value, counted.rows + await self._add_up(rest, is_awaited)
+
+    async def _add_up(self, search: Search, is_awaited: bool) -> int:
+        """Repeat a request that counts, until all rows are counted."""
         total = 0
         while True:
             number, cursor = await self._read(search, is_awaited)

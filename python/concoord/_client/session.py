@@ -36,7 +36,14 @@ if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
     from concoord._base.index import IndexOf
-    from concoord._base.search import CountOptions, DistinctOptions, FindOptions
+    from concoord._base.search import (
+        CountOptions,
+        DistinctOptions,
+        FieldsRow,
+        FindFieldsOptions,
+        FindOptions,
+        Row,
+    )
     from concoord._client.awaited_proxy import AwaitedProxy
     from concoord._values.forwarding import ObjectName
     from concoord._wiring_types import AioProxy, AsyncJobs, Jobs
@@ -190,12 +197,25 @@ class Session:
         """
         return ObjectNames(self._client, cls, prefix, after, limit)
 
+    @overload
+    def find(
+        self, index: Index | str | type, /, *values: object, **options: Unpack[FindOptions]
+    ) -> Rows[Row]: ...
+    @overload
+    def find(
+        self, index: Index | str | type, /, *values: object, **options: Unpack[FindFieldsOptions]
+    ) -> Rows[FieldsRow]: ...
     @with_search_options
-    def find(self, index: Index | str, /, *values: object, **options: Unpack[FindOptions]) -> Rows:
+    def find(self, index: Index | str | type, /, *values: object, **options: Any) -> Rows[Any]:
         """Return the objects with these values in an index, for `for` or `async for`.
 
         >>> for row in db.find(Order.by_customer, "bob", reverse=True, limit=20):
         ...     print(row.name, row.key)
+
+        A class in place of the index finds all its objects. Their key is the name.
+
+        >>> for row in db.find(Order, fields=["customer", "data.cents"]):
+        ...     print(row.name, row.fields["data.cents"])
 
         The values are for the first attributes of the index, and may be `concoord.any_of(...)`.
         `start`, `stop` and `prefix` restrict the next attribute: `start <= value < stop` must hold,
@@ -203,13 +223,18 @@ class Session:
         other indexes find, too.
 
         Rows come in the order of their keys, and then of their names. `after` is the cursor of a
-        row. `call` names a read-only method, which runs with `args` on each object. With a `limit`
-        of at most 1,000, all rows are read at one moment, if they fit 4 MiB.
+        row. `call` names a read-only method, which runs with `args` on each object. `fields` is a
+        list of paths to stored values, or `True` for all public attributes.
+
+        `offset` skips rows. With a `limit` of at most 1,000, all rows are read at one moment, if
+        they fit 4 MiB. With `fields`, their objects must also fit 2 MiB.
         """
         return Rows(self._client, index, Search.of("find", index, values, options))
 
     @with_search_options
-    def count(self, index: Index | str, /, *values: object, **options: Unpack[CountOptions]) -> int:
+    def count(
+        self, index: Index | str | type, /, *values: object, **options: Unpack[CountOptions]
+    ) -> int:
         """Return how many rows `find` has. Beyond 100,000, it counts in several requests."""
         rows = Rows(self._client, index, Search.of("count", index, values, options))
         return finish(rows._count(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
@@ -222,6 +247,8 @@ class Session:
 
         >>> db.distinct(Article.by_tag, prefix="t", limit=10)
         ['tea', 'travel']
+
+        With `counts=True`, each value comes in a pair with its number of rows.
         """
         rows = Rows(self._client, index, Search.of("distinct", index, values, options))
         return finish(rows._all(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
@@ -357,7 +384,7 @@ class AsyncSession(Session):
 
     @with_search_options
     async def count(  # type: ignore[override]
-        self, index: Index | str, /, *values: object, **options: Unpack[CountOptions]
+        self, index: Index | str | type, /, *values: object, **options: Unpack[CountOptions]
     ) -> int:
         """Return how many rows `find` has."""
         rows = Rows(self._client, index, Search.of("count", index, values, options))

@@ -31,7 +31,7 @@ from concoord._host.runtime import (
     results,
     scope,
     search_plans,
-    searches,
+    search_results,
     sorted_dict,
     timers,
 )
@@ -397,7 +397,7 @@ class Host:
             gc.collect()
 
     def search(self, class_name: str, kwargs: dict[str, Any] | None) -> Any:
-        """Run a client's search in an index (the operation `Find`), and return one page."""
+        """Run a client's search (the operation `Find`), and return one page."""
         hosted = self.hosted[class_name]
         search = Search(**kwargs or {})
         search.check()
@@ -411,8 +411,9 @@ class Host:
             else:
                 args = self.fit_arguments(class_name, search.call, args, None).args
             search = search._replace(args=args)
-        index = search_plans.index_named(hosted.cls, search.index_name)
-        page = searches.read_page(index, search, is_for_client=True)
+        cls = hosted.cls
+        searched = search_plans.index_named(cls, search.index_name) if search.index_name else cls
+        page = search_results.read_page(searched, search, is_for_client=True)
         return plain(page) if search.is_plain else page
 
     def fit_arguments(

@@ -9,14 +9,14 @@ import datetime
 import functools
 import importlib
 import weakref
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast, overload
 
 from concoord._base import program_warnings, rules
 from concoord._base.argument_types import check_type
 from concoord._base.batch_block import BatchBlock
 from concoord._base.block import TransactionBlock, open_block, outside_of_block, refuse_in_block
 from concoord._base.duration import Duration, with_units
-from concoord._base.index import AN_INDEX, Index
+from concoord._base.index import AN_INDEX, AN_INDEX_OR_CLASS, Index
 from concoord._base.interface import (
     CREATE,
     EDIT,
@@ -65,7 +65,14 @@ if TYPE_CHECKING:
     from concoord._base.batch_block import Outcome
     from concoord._base.block import Placeholder
     from concoord._base.index import IndexOf
-    from concoord._base.search import CountOptions, DistinctOptions, FindOptions, Row
+    from concoord._base.search import (
+        CountOptions,
+        DistinctOptions,
+        FieldsRow,
+        FindFieldsOptions,
+        FindOptions,
+        Row,
+    )
     from concoord._values.forwarding import ObjectName
 
 T = TypeVar("T")
@@ -220,18 +227,29 @@ class LocalObjects:
         with one_local_step:
             return self._driver.names(class_name, prefix, after)
 
+    @overload
+    def find(
+        self, index: Index | type, /, *values: object, **options: Unpack[FindOptions]
+    ) -> list[Row]: ...
+    @overload
+    def find(
+        self, index: Index | type, /, *values: object, **options: Unpack[FindFieldsOptions]
+    ) -> list[FieldsRow]: ...
     @with_search_options
-    def find(self, index: Index, /, *values: object, **options: Unpack[FindOptions]) -> list[Row]:
-        """Return the objects with these values in an index, as `Session.find` does."""
+    def find(self, index: Index | type, /, *values: object, **options: Any) -> list[Any]:
+        """Search an index or a class, as `Session.find` does."""
         return finish(self._pages("find", index, values, options)._all(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
     def one(self, index: IndexOf[T], /, *values: object) -> T | None:
         """Return the object with these values in an index, or `None`, as `Session.one` does."""
+        check_type("index", index, Index, AN_INDEX)
         name = only_name(index, self.find(index, *values, limit=2))
         return None if name is None else self.get(index.owner, name)
 
     @with_search_options
-    def count(self, index: Index, /, *values: object, **options: Unpack[CountOptions]) -> int:
+    def count(
+        self, index: Index | type, /, *values: object, **options: Unpack[CountOptions]
+    ) -> int:
         """Return how many rows `find` has."""
         return finish(self._pages("count", index, values, options)._count(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
@@ -243,12 +261,16 @@ class LocalObjects:
         return finish(self._pages("distinct", index, values, options)._all(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
     def _pages(
-        self, function: str, index: Index, values: tuple[object, ...], options: Mapping[str, Any]
+        self,
+        function: str,
+        index: Index | type,
+        values: tuple[object, ...],
+        options: Mapping[str, Any],
     ) -> Pages:
         _before_search("a search for objects")
-        check_type("index", index, Index, AN_INDEX)
+        check_type("index", index, Index | type, AN_INDEX_OR_CLASS)
         search = Search.of(function, index, values, options)
-        key = self._key(index.owner, "")
+        key = self._key(index.owner if isinstance(index, Index) else index, "")
         return _LocalPages(search, functools.partial(self._read_page, key))
 
     def _read_page(self, key: Key, search: Search) -> Any:
@@ -542,6 +564,9 @@ class _Proxy(InProcess):
             message = f"guarded_by needs a fencing token, as an int, but the token is {token!r}"
             raise TypeError(message)
         return type(self)(self._objects, self._key, Guard(holder._key, token))
+
+    def _concoord_object_name(self) -> str:
+        return self._key.name
 
     def _concoord_exists(self) -> bool:
         return self._objects.exists(self._concoord_class, self._key.name)

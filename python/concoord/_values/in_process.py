@@ -1,4 +1,4 @@
-"""What `exists`, `create`, `remove` and `edit` need of an object that is in this process."""
+"""What functions such as `exists` and `remove` need of an object that is in this process."""
 
 from __future__ import annotations
 
@@ -13,6 +13,10 @@ class InProcess(Forwarding, abc.ABC):
     """A result of `concoord.get` or `LocalObjects.get`. Public names belong to its object."""
 
     __slots__ = ()
+
+    @abc.abstractmethod
+    def _concoord_object_name(self) -> str:
+        """Return the name of the object."""
 
     @abc.abstractmethod
     def _concoord_exists(self) -> bool:

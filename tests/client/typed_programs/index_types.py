@@ -1,6 +1,7 @@
 """Uses of indexes and items. This file is never run. Mistakes are marked as in `mistakes.py`."""
 
 from collections.abc import ItemsView, MutableMapping
+from typing import Any
 
 from rooms import Message
 from tickets import Offer, Order, Show
@@ -9,7 +10,7 @@ from ticketsproxy import Show as ShowProxy
 from typing_extensions import assert_type
 
 import concoord
-from concoord import Event, Row, SortedDict, aio
+from concoord import Event, FieldsRow, Row, SortedDict, aio
 from concoord.testing import LocalObjects
 
 
@@ -20,7 +21,12 @@ def with_threads(show: ShowProxy, objects: LocalObjects, offer: Offer) -> None:
     assert_type(session.count("tickets.Order.by_user", start="b"), int)
     assert_type(next(session.events(Show, after=7)).name, str)
     assert_type(objects.find(Order.by_user), list[Row])
-    session.find(Order, "bob")  # arg-type ArgumentType
+    assert_type(list(session.find(Order, prefix="b")), list[Row])
+    assert_type(next(session.find(Order, fields=["user"])), FieldsRow)
+    assert_type(objects.find(Order.by_user, fields=True), list[FieldsRow])
+    assert_type(concoord.fields(show), dict[str, Any])
+    assert_type(concoord.object_name(show), str)
+    session.count(Order, prefix=7)  # arg-type ArgumentType
     session.find(Order.by_name)  # attr-defined AttributeAccessIssue
     session.count(Order.by_user, limit=1)  # call-arg CallIssue
 
@@ -29,6 +35,7 @@ async def with_asyncio(show: AsyncShow, offer: Offer) -> None:
     session = aio.Session("127.0.0.1")
     assert_type(await concoord.create(show, offer), bool)
     assert_type([row async for row in session.find(Order.by_user)], list[Row])
+    assert_type(await concoord.fields(show), dict[str, Any])
     assert_type(await session.count(Order.by_user, "bob"), int)
     assert_type([event async for event in await session.events(AsyncShow)], list[Event])
     concoord.create(show, offer)  # unused-coroutine UnusedCoroutine

@@ -15,7 +15,8 @@ from fuzzing.inputs import Input
 import concoord
 from concoord._base.search import Search
 from concoord._concoord import sort_key
-from concoord._host.runtime import searches
+from concoord._host.runtime import search_results
+from concoord._host.runtime.cursors import cursor_at
 from concoord.testing import LocalObjects
 
 TIMES = [dt.datetime(2000 + it, 1, 1, it, tzinfo=dt.timezone.utc) for it in range(3)]
@@ -44,7 +45,7 @@ class Entry:
 
     @concoord.readonly
     def find(self, *values, **options):
-        rows, _ = searches.read_page(Entry.by_key, Search("by_key", values, **options))
+        rows, _ = search_results.read_page(Entry.by_key, Search("by_key", values, **options))
         return [(name, cursor) for name, *_, cursor in rows]
 
 
@@ -73,7 +74,7 @@ def run(data):
             options["after"] = cursor[:at] + source.text() + cursor[at + source.below(4) :]
         case 1:
             key = sort_key(source.choice(list(GROUPS)))[: source.below(16)] + source.read()
-            options["after"] = searches._cursor(Entry.by_key, key)
+            options["after"] = cursor_at("by_key", key)
         case 2:
             values.append(source.read().decode(errors="ignore"))
         case 3:

@@ -54,7 +54,7 @@ enum Action {
     ///
     /// A built-in object in its initial state, such as a free lock, is not stored or listed.
     List(Selection),
-    /// Find objects through an index of their class
+    /// Find objects by name or through an index, and show their attributes
     Find(find::Options),
     /// Print the events of an object as they come, each in one line
     Events(events::Options),

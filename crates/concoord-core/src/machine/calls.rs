@@ -680,7 +680,7 @@ fn query(
         (Operation::ListHeldHosted | Operation::ListFailedTimers, _) => Ok(Value::List(Vec::new())),
         (Operation::HasCascade, _) => Ok(false.into()),
         (Operation::Find, _) => {
-            Err(Exception::builtin("LookupError", "only hosted classes have indexes"))
+            Err(Exception::builtin("LookupError", "only hosted classes have indexes and searches"))
         }
         (other, _) => unreachable!("{other:?} is no query"),
     }

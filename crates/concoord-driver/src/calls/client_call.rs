@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use concoord_convert::arguments::Arguments;
 use concoord_protocol::call::Outcome;
+use concoord_protocol::facet::ALL_STORED;
 use concoord_protocol::interface::INIT;
 use concoord_protocol::json_mark::is_marked;
 use concoord_protocol::message::{HostedStep, MethodCall};
@@ -296,8 +297,11 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         let kwargs = codec.arguments(py, call)?.kwargs;
         // If the search calls a method for each row, report the search under that method's name. If
         // the method hangs or crashes, only that method is then blocked, and not all searches of
-        // the class.
+        // the class. A search with `fields` loads objects, so it gets a name of its own, too.
         let mut counted_as = call.clone();
+        if kwargs.as_ref().is_some_and(|it| it.contains("fields").unwrap_or(false)) {
+            counted_as.method = ALL_STORED.into();
+        }
         if let Some(kwargs) = &kwargs
             && let Ok(Some(called)) = kwargs.get_item("call")
             && let Ok(method) = called.extract::<String>()

@@ -11,7 +11,9 @@ use pyo3::types::{PyDict, PyString, PyTuple};
 
 use super::atomic;
 use super::inner_calls::Target;
+use crate::base::classes::Key;
 use crate::base::frames::{Frame, Mode};
+use crate::collections::class_objects::ClassObjects;
 use crate::collections::items::{self, StoredItems};
 use crate::collections::record_range::RecordRange;
 use crate::objects::keys;
@@ -52,6 +54,19 @@ impl Running {
                 "{function} can only be called in methods that may change a replicated object"
             )),
         }
+    }
+
+    /// Returns the key of an arbitrary object of the class that a search reads. Fails if the
+    /// running code may not search.
+    fn searched(&self, cls: &Any<'_>) -> PyResult<Key> {
+        let may_change = self.frame().is_some_and(|frame| frame.changed().is_some());
+        if may_change && !self.runner.savepoints().is_in_atomic_method() {
+            return runtime_error(
+                "concoord.find and concoord.count need an atomic or read-only method",
+            );
+        }
+        let any_name = PyString::new(cls.py(), "");
+        Ok(Target::new(&self.runner, cls, &any_name)?.key().clone())
     }
 }
 
@@ -160,15 +175,12 @@ impl Running {
     }
 
     fn index_entries(&self, cls: &Any<'_>, index: &str) -> PyResult<RecordRange> {
-        let may_change = self.frame().is_some_and(|frame| frame.changed().is_some());
-        if may_change && !self.runner.savepoints().is_in_atomic_method() {
-            return runtime_error(
-                "concoord.find and concoord.count need an atomic or read-only method",
-            );
-        }
-        let any_name = PyString::new(cls.py(), "");
-        let target = Target::new(&self.runner, cls, &any_name)?;
-        Ok(RecordRange::new(&self.runner, target.key(), keys::index_entry(index, b"", "").into()))
+        let prefix = keys::index_entry(index, b"", "").into();
+        Ok(RecordRange::new(&self.runner, &self.searched(cls)?, prefix))
+    }
+
+    fn class_objects(&self, cls: &Any<'_>) -> PyResult<ClassObjects> {
+        Ok(ClassObjects::new(&self.runner, &self.searched(cls)?.class))
     }
 
     fn read_ahead(&self, cls: &Any<'_>, names: Vec<String>) {

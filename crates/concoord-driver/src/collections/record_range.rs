@@ -11,7 +11,7 @@ use pyo3::types::PyBytes;
 
 use crate::base::classes::Key;
 use crate::formats::sort_key::Clash;
-use crate::objects::index_search::{Counted, Plan, Search};
+use crate::objects::index_search::{Counted, Plan, Search, Tally};
 use crate::objects::{key_kinds, pairs};
 use crate::python::host::Any;
 use crate::runner::Runner;
@@ -114,6 +114,18 @@ impl RecordRange {
     ) -> PyResult<(usize, Option<Bound<'py, PyBytes>>)> {
         let Counted { count, next } = self.search(&plan)?.count(count)?;
         Ok((count, self.without_prefix(py, next.as_slice()).pop()))
+    }
+
+    fn tally<'py>(
+        &self,
+        py: Python<'py>,
+        plan: Plan,
+        first: &[u8],
+        last: &[u8],
+        count: usize,
+    ) -> PyResult<(Vec<usize>, Option<Bound<'py, PyBytes>>)> {
+        let Tally { counts, next } = self.search(&plan)?.tally(first, last, count)?;
+        Ok((counts, self.without_prefix(py, next.as_slice()).pop()))
     }
 
     pub(super) fn clash(&self, sort_key: &[u8]) -> Option<Clash> {

@@ -81,6 +81,14 @@ pub(crate) struct Counted {
     pub(crate) next: Option<Bytes>,
 }
 
+/// The numbers of rows that have each value of an attribute.
+pub(crate) struct Tally {
+    /// One number for each of the first values, in the order of the search. There is at least one.
+    pub(crate) counts: Vec<usize>,
+    /// If not even the first value was counted to its end: the key after which its count continues.
+    pub(crate) next: Option<Bytes>,
+}
+
 /// Why [`Search::merge`] has stopped.
 enum End {
     /// The merge of the search's key ranges has found as many rows as were wanted, or no further
@@ -172,6 +180,51 @@ impl<'a> Search<'a> {
             counted.next = Some(visited);
         }
         Ok(counted)
+    }
+
+    /// Counts the rows for each value of the first attribute that the search leaves open. `first`
+    /// and `last` are the sort keys of two rows, whose values are the first and the last to count.
+    /// The count stops at `rows_max` rows, or after examining [`VISITED_MAX`] keys.
+    pub(crate) fn tally(mut self, first: &[u8], last: &[u8], rows_max: usize) -> PyResult<Tally> {
+        let plan = self.plan;
+        let first = plan.open_value(first).ok_or_else(no_cursor)?;
+        let last = plan.open_value(last).ok_or_else(no_cursor)?;
+        for Source { prefix, range } in &mut self.sources {
+            let start = Bytes::from([prefix, first.min(last)].concat());
+            let stop = Bytes::from([prefix, first.max(last), END].concat());
+            range.start = start.max(range.start.clone());
+            range.stop = stop.min(range.stop.clone());
+        }
+        let head = keys::index_entry(&self.index.name, b"", "").len();
+        let value_in = |key: &Bytes| {
+            let value = key.get(head..).and_then(|sort_keys| plan.open_value(sort_keys));
+            key.slice_ref(value.expect("an entry has a value for each attribute"))
+        };
+        let mut counts = Vec::new();
+        let mut value = Bytes::copy_from_slice(first);
+        let mut count = 0;
+        let mut last_row = None;
+        let end = self.merge(rows_max, |key| {
+            let of_row = value_in(&key);
+            if of_row != value {
+                counts.push(std::mem::take(&mut count));
+                value = of_row;
+            }
+            count += 1;
+            last_row = Some(key);
+        })?;
+        let stopped_at = match end {
+            End::Limit(visited) => Some(visited),
+            End::Complete if counts.iter().sum::<usize>() + count == rows_max => last_row,
+            End::Complete => None,
+        };
+        let next = stopped_at.filter(|key| value_in(key) == value);
+        if next.is_some() && !counts.is_empty() {
+            // Leave the incomplete value to the next page, which counts it from its beginning.
+            return Ok(Tally { counts, next: None });
+        }
+        counts.push(count);
+        Ok(Tally { counts, next })
     }
 
     /// Merges the search's ranges of index keys, applies the conditions of `where`, and passes the
@@ -322,10 +375,14 @@ impl Plan {
     /// Returns the position, within each range, after which a search continues. `key` is the last
     /// key of the previous page, from the cursor.
     fn passed_rest(&self, key: &[u8]) -> PyResult<Vec<u8>> {
-        let Some((_, rest)) = sort_key::split(key, self.given_count) else {
-            return Err(PyValueError::new_err("this is no cursor of this search"));
-        };
+        let (_, rest) = sort_key::split(key, self.given_count).ok_or_else(no_cursor)?;
         Ok(self.past(self.identity(rest)))
+    }
+
+    /// Returns the part of an entry's sort keys that belongs to the first attribute for which the
+    /// search gives no value.
+    fn open_value<'k>(&self, sort_keys: &'k [u8]) -> Option<&'k [u8]> {
+        sort_key::chunks(sort_keys, 1).nth(self.given_count)
     }
 }
 
@@ -344,6 +401,10 @@ impl Test<'_> {
     const fn lookups(&self) -> usize {
         if let Self::Lookup { prefixes, .. } = self { prefixes.len() } else { 0 }
     }
+}
+
+fn no_cursor() -> PyErr {
+    PyValueError::new_err("this is no cursor of this search")
 }
 
 fn too_many() -> PyErr {

@@ -103,8 +103,7 @@ impl InstanceCache {
     /// Adds an object to the resident objects, which are never evicted, if its record is big
     /// enough. Returns whether the object is resident.
     pub(super) fn keep_resident(&self, object: &Arc<Object>) -> bool {
-        let size = object.size();
-        let is_resident = size.is_large || size.bytes > RESIDENT_BYTES;
+        let is_resident = is_big(object);
         if is_resident {
             self.state.with(|state| state.resident.insert(object.key.clone(), Arc::clone(object)));
         }
@@ -117,11 +116,36 @@ impl InstanceCache {
         if self.keep_resident(object) {
             return;
         }
-        let taken = if matches!(self.limit, CacheLimit::Bytes(_)) { record_bytes } else { 0 };
+        self.state.with(|state| state.size += self.size_of(object));
+        self.evict(record_bytes, self.count_max() - 1);
+        self.state.with(|state| state.evictable.insert(object.key.clone(), Arc::clone(object)));
+    }
+
+    /// Adds an object that a search has loaded, but only if the cache has room for it. Such an
+    /// object is the first to be evicted, and never becomes resident.
+    pub(super) fn keep_if_room(&self, object: &Arc<Object>, record_bytes: usize) {
+        // The search has also added the object's record to the cache of records.
+        self.evict(record_bytes, self.count_max());
+        let needed = self.size_of(object) + self.taken_by(record_bytes);
+        self.state.with(|state| {
+            let has_room =
+                state.size + needed <= self.limit() && state.evictable.len() < self.count_max();
+            if has_room && !is_big(object) {
+                state.size += self.size_of(object);
+                state.evictable.insert(object.key.clone(), Arc::clone(object));
+                state.evictable.to_front(&object.key);
+            } else {
+                state.dropped_bytes += object.size().bytes;
+            }
+        });
+    }
+
+    /// Evicts objects until the cache keeps its limit, and has at most `count_max` of them.
+    fn evict(&self, record_bytes: usize, count_max: usize) {
+        let taken = self.taken_by(record_bytes);
         let evicted = self.state.with(|state| {
             let mut evicted = Vec::new();
-            state.size += self.size_of(object);
-            while (state.size + taken > self.limit() || state.evictable.len() >= self.count_max())
+            while (state.size + taken > self.limit() || state.evictable.len() > count_max)
                 && let Some((_, oldest)) = state.evictable.pop_front()
             {
                 state.size -= self.size_of(&oldest);
@@ -131,7 +155,11 @@ impl InstanceCache {
             evicted
         });
         drop(evicted);
-        self.state.with(|state| state.evictable.insert(object.key.clone(), Arc::clone(object)));
+    }
+
+    /// Returns how much of the limit the cache of records takes.
+    const fn taken_by(&self, record_bytes: usize) -> usize {
+        if matches!(self.limit, CacheLimit::Bytes(_)) { record_bytes } else { 0 }
     }
 
     /// Empties the cache, except for the resident objects (above 1 MiB) that satisfy `is_wanted`.
@@ -167,4 +195,10 @@ impl InstanceCache {
             true
         })
     }
+}
+
+/// Whether the record of an object is big enough to make the object resident.
+fn is_big(object: &Object) -> bool {
+    let size = object.size();
+    size.is_large || size.bytes > RESIDENT_BYTES
 }

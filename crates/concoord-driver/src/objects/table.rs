@@ -4,11 +4,11 @@
 //! an error. Before cluster version 4, the replica stops instead. Another replica may still have
 //! the object in memory and get other results, and those versions could not repair the difference.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use concoord_protocol::message::MethodCall;
+use concoord_store::KeyRange;
 use foldhash::HashSet;
 use pyo3::prelude::*;
 
@@ -17,6 +17,7 @@ use super::changed::Changed;
 use super::headers::Headers;
 use super::instance_cache::InstanceCache;
 use super::named_objects::NamedObjects;
+use super::names::Names;
 use super::records::{RecordId, Records};
 use super::type_list::TypeLists;
 use super::wait_indexes::WaitIndexes;
@@ -405,21 +406,61 @@ impl Objects {
         start: &[u8],
         count: usize,
     ) -> Vec<String> {
-        let mut changed = self.changed.of_class(class);
-        changed.retain(|it| it.key.name.starts_with(prefix));
-        changed.retain(|it| *keys::object(&it.key.name) >= *start);
-        let removed = changed.iter().filter(|object| !object.exists()).count();
-        let needed = count.saturating_add(removed);
-        let stored = self.records.keys(&class.name, &keys::object(prefix), start, needed);
-        let mut names: BTreeSet<_> = stored.iter().map(|key| keys::name(key)).collect();
-        for object in &changed {
-            if object.exists() {
-                names.insert(&object.key.name);
-            } else {
-                names.remove(&*object.key.name);
+        self.names_in(class, KeyRange::with_prefix(&keys::object(prefix), start)).take(count)
+    }
+
+    /// Begins to list the objects of `class` whose record keys are in `range`.
+    pub(crate) fn names_in<'a>(&'a self, class: &'a Class, range: KeyRange) -> Names<'a> {
+        Names::new(&self.records, &self.changed, class, range)
+    }
+
+    /// Returns for each name whether `class` has such an object. This loads no object, and takes at
+    /// most one request to the store.
+    pub(crate) fn exist(&self, class: &Arc<Class>, names: &[String]) -> Vec<bool> {
+        let record_keys = Vec::from_iter(names.iter().map(|name| keys::object(name)));
+        let have_records = self.records.has_each(&class.name, &record_keys);
+        let exists = |(name, has_record): (&String, bool)| {
+            self.changed.get(&Key::new(class, name)).map_or(has_record, |object| object.exists())
+        };
+        names.iter().zip(have_records).map(exists).collect()
+    }
+
+    /// Passes the first of the `wanted` objects to `read`: at least one, and no further ones once
+    /// their records take `bytes_max`. Fails if one of them can't be loaded.
+    ///
+    /// An object that must be loaded enters the cache only if there is room. So a scan of a whole
+    /// class does not replace the objects that other calls use. `read` runs in an isolated frame,
+    /// because dropping the other instances may run code of a user.
+    pub(crate) fn peek<T>(
+        &self,
+        py: Python<'_>,
+        wanted: &[Key],
+        bytes_max: usize,
+        read: impl FnOnce(&[Arc<Object>]) -> PyResult<T>,
+    ) -> PyResult<T> {
+        let Some(first) = wanted.first() else { return read(&[]) };
+        self.frames.isolate(first, || {
+            self.collect_garbage(py);
+            self.fetch(wanted);
+            let mut objects = Vec::with_capacity(wanted.len());
+            let mut bytes = 0;
+            for key in wanted {
+                let object = self.in_memory(key).unwrap_or_else(|| {
+                    let loaded = self.load(py, key);
+                    if loaded.exists() && !loaded.is_unloadable() {
+                        self.cache.keep_if_room(&loaded, self.records.cached_bytes());
+                    }
+                    loaded
+                });
+                object.check_loaded()?;
+                bytes += object.size().bytes;
+                objects.push(object);
+                if bytes >= bytes_max {
+                    break;
+                }
             }
-        }
-        names.into_iter().take(count).map(Into::into).collect()
+            read(&objects)
+        })
     }
 
     /// Adds an unchanged object to the cache, and evicts other objects to make room.

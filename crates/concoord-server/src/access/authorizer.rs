@@ -2,18 +2,19 @@
 
 use std::cell::RefCell;
 
-use concoord_auth::{Identity, MissingRight, Right, SessionPasswords};
+use concoord_auth::{Identity, MissingRight, Right, Scope, SessionPasswords};
 use concoord_protocol::call::{
     Access, Call, ObjectName, Outcome, Refusal, SessionId, SessionPassword,
 };
 use concoord_protocol::events::EventFilter;
-use concoord_protocol::facet::{Facet, Reach};
+use concoord_protocol::facet::{ALL_STORED, Facet, Reach};
 use concoord_protocol::limits::{METHOD_BYTES_MAX, NAME_BYTES_MAX};
 use concoord_protocol::message::{AdminResponse, Answer, EVENTS, Request};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::transaction;
 
 use super::listings::{Filtered, Listings, NEEDED_METHOD, search_of};
+use super::searched_fields::{self, SearchedFields};
 use crate::node::replica_handle::ReplicaHandle;
 
 /// Maximum bytes of the arguments of a search, which has four names.
@@ -61,7 +62,14 @@ impl Authorizer {
     }
 
     /// Returns what the core gets for a request that has passed [`Self::check`].
-    pub(crate) fn forward(&self, request: Request) -> Request {
+    pub(crate) fn forward(&self, mut request: Request) -> Request {
+        if let Request::Call(call) = &mut request
+            && self.identity.client_name().is_some()
+            && SearchedFields::of(call).is_some()
+            && !self.sees_all_states(&call.object)
+        {
+            searched_fields::restrict(call);
+        }
         match &self.listings {
             Some(listings) => listings.forward(request),
             None => request,
@@ -154,12 +162,18 @@ impl Authorizer {
             return Ok(());
         }
         match self.replica.access(call) {
+            Access::Read | Access::Write if call.method == ALL_STORED => {
+                self.check_all_stored(&call.object)?;
+            }
             Access::Read | Access::Write if let Some(facet) = Facet::of(&call.method) => {
                 self.check_facet(&call.object, facet)?;
             }
             Access::Public => {}
             Access::Read => self.check_right(Right::Read, &call.object, &call.method)?,
-            Access::ReadClass => self.check_class(&call.object)?,
+            Access::ReadClass => {
+                self.check_class(&call.object)?;
+                self.check_searched_fields(call)?;
+            }
             Access::Write => self.check_right(Right::Call, &call.object, &call.method)?,
             Access::Reset | Access::Inspect => {
                 self.check_right(Right::Admin, &call.object, &call.method)?;
@@ -194,6 +208,37 @@ impl Authorizer {
         self.check_right(Right::Attributes, object, facet.name)
     }
 
+    /// A client may read all attributes of an object at once if it may read each possible one.
+    fn check_all_stored(&self, object: &ObjectName) -> Result<(), Denial> {
+        if self.check_right(Right::Admin, object, Operation::Inspect.method()).is_ok() {
+            return Ok(());
+        }
+        [Right::Read, Right::Attributes].into_iter().try_for_each(|right| {
+            self.check_names(object, |class| {
+                let scope = Scope { class, object: Some(&object.name), method: None };
+                self.identity.check_scope(right, scope)
+            })
+        })
+    }
+
+    /// A search may read an attribute if the client may read that attribute of each object.
+    fn check_searched_fields(&self, call: &Call) -> Result<(), Denial> {
+        let check = |name| self.check_each_object(Right::Attributes, &call.object, name);
+        match SearchedFields::of(call) {
+            None => Ok(()),
+            Some(_) if self.sees_all_states(&call.object) => Ok(()),
+            Some(SearchedFields::All) => check(None),
+            Some(SearchedFields::Named(names)) => {
+                names.iter().try_for_each(|name| check(Some(name)))
+            }
+        }
+    }
+
+    /// Whether the client may see the whole state of each object of the class of `object`.
+    fn sees_all_states(&self, object: &ObjectName) -> bool {
+        self.check_each_object(Right::Admin, object, Some(Operation::Inspect.method())).is_ok()
+    }
+
     /// Any client may list objects, and gets those that it may read. But if it asks whether another
     /// one exists, "no" might be wrong.
     fn check_search(&self, call: &Call) -> Result<(), Denial> {
@@ -218,7 +263,22 @@ impl Authorizer {
     }
 
     fn check_class(&self, object: &ObjectName) -> Result<(), Denial> {
-        self.check_names(object, |class| self.identity.check_class(class))
+        self.check_each_object(Right::Read, object, None)
+    }
+
+    /// Checks a right for all objects of the class of `object`: for one method, or for all methods.
+    fn check_each_object(
+        &self,
+        right: Right,
+        object: &ObjectName,
+        method: Option<&str>,
+    ) -> Result<(), Denial> {
+        if method.is_some_and(|method| method.len() > METHOD_BYTES_MAX) {
+            return Err(Denial::LongMethod);
+        }
+        self.check_names(object, |class| {
+            self.identity.check_scope(right, Scope { class, object: None, method })
+        })
     }
 
     fn check_names(

@@ -5,8 +5,8 @@ use std::time::Duration;
 use concoord_protocol::operation::Operation;
 
 use super::Client;
-use crate::indexes::Wanted;
-use crate::{Error, Find, Page, Value, ValuePage};
+use crate::indexes::{PartialCounts, Wanted};
+use crate::{CountPage, Error, Find, Page, Value, ValuePage};
 
 #[expect(clippy::missing_errors_doc, reason = "each method has the errors of a call")]
 impl Client {
@@ -34,6 +34,26 @@ impl Client {
         ValuePage::read(self.read_index(find, Wanted::Distinct, timeout).await?)
     }
 
+    /// Returns one page of values and counts, as [`crate::Client::distinct_counts`] does.
+    pub async fn distinct_counts(&self, find: &Find) -> Result<CountPage, Error> {
+        self.distinct_counts_within(find, self.options.timeout).await
+    }
+
+    /// Like [`Client::distinct_counts`], with another timeout for each request.
+    pub async fn distinct_counts_within(
+        &self,
+        find: &Find,
+        timeout: Duration,
+    ) -> Result<CountPage, Error> {
+        let page = self.read_index(find, Wanted::Counts, timeout).await?;
+        let partial = PartialCounts::read(find, page)?;
+        let rest = match &partial.rest {
+            Some(rest) => self.add_up(rest, Wanted::RestOfCount, timeout).await?,
+            None => 0,
+        };
+        Ok(partial.complete(rest))
+    }
+
     /// Like [`Client::find`], with another timeout.
     pub async fn find_within(&self, find: &Find, timeout: Duration) -> Result<Page, Error> {
         Page::read(self.read_index(find, Wanted::Rows, timeout).await?)
@@ -41,9 +61,14 @@ impl Client {
 
     /// Like [`Client::count`], with another timeout for each request.
     pub async fn count_within(&self, find: &Find, timeout: Duration) -> Result<u64, Error> {
+        self.add_up(find, Wanted::Count, timeout).await
+    }
+
+    /// Repeats a request that counts until all rows are counted.
+    async fn add_up(&self, find: &Find, wanted: Wanted, timeout: Duration) -> Result<u64, Error> {
         let (mut rest, mut total) = (find.clone(), 0);
         loop {
-            let counted = self.read_index(&rest, Wanted::Count, timeout).await?;
+            let counted = self.read_index(&rest, wanted, timeout).await?;
             total += rest.advance(counted)?;
             if rest.after.is_none() {
                 return Ok(total);

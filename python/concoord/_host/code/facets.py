@@ -13,7 +13,9 @@ import inspect
 from collections.abc import Sized
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._base import rules
 from concoord._base.facets import (
+    ALL_STORED,
     BINARY,
     CONTAINERS,
     IN_PLACE,
@@ -31,7 +33,7 @@ from concoord._base.facets import (
 from concoord._base.inherited_mark import INTERNAL, UNRECORDED
 from concoord._base.interface import ATOMIC
 from concoord._host.code.marked_code import MarkedCode
-from concoord._host.runtime import results
+from concoord._host.runtime import results, stored_fields
 from concoord._host.runtime.functions import atomic, without_atomic
 from concoord._values import instances, iterators
 from concoord._values.marks import Mark
@@ -168,6 +170,8 @@ class Facets:
         return has_operator(self._cls, "__getattr__") and self._may_run(found, name)
 
     def _read(self, instance: Any, facet: Facet) -> Any:
+        if facet == ALL_STORED and rules.current.has_field_searches:
+            return stored_fields.all_fields(instance)
         if facet.reach < self._reach_to_read(instance, facet.name):
             raise BeyondReachError(f"{self._cls.__name__}.{facet.name} is no stored attribute")
         value = self._attribute(instance, facet)

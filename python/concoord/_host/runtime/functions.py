@@ -11,6 +11,7 @@ from concoord._base import rules
 from concoord._base.facets import MISSING, OPERATORS, Kind, declared, has_operator, kind_of
 from concoord._base.interface import ATOMIC, ATOMIC_CLASS, is_declared_explicit
 from concoord._base.old_names import keep_old_name
+from concoord._client import object_fields
 from concoord._host.runtime import atomic_classes, copies, determinism, scope
 from concoord._host.runtime.callers import Caller
 from concoord._host.runtime.timers import add_timer, check_timer
@@ -43,6 +44,8 @@ mistaken for a function, an iterator or a number.
 
 _NO_ITERATORS = copies.IMMUTABLE | {list, tuple, dict}
 _ITSELF = Mark.ITSELF
+_RUNNING: Any = object()
+"""Stands for the object whose method is running. `None` can't: `one` may return `None`."""
 
 NOT_IN_CONSTRUCTOR = "a constructor can't use other objects: store the name, and get it in a method"
 NOT_WITHOUT_CALL = "a constructor also runs without a call of a client: use {} in a method"
@@ -162,8 +165,19 @@ def hosted_class(name: str, function: str) -> type[Any]:
     return cls
 
 
-def object_name() -> str:
-    """Return the name of the object whose method is running. The default object has the name ""."""
+def object_name(proxy: object = _RUNNING, /) -> str:
+    """Return the name of the object of a proxy. This makes no call.
+
+    >>> concoord.object_name(db.one(User.by_email, "ada@example.com"))
+    'ada'
+
+    Without a proxy, return the name of the object whose method is running. The default object has
+    the name "".
+    """
+    if proxy is not _RUNNING:
+        if not rules.current.has_field_searches:
+            raise TypeError("object_name() takes 0 positional arguments but 1 was given")
+        return object_fields.name_of(proxy)
     if determinism.is_version_1():
         running_for("concoord.object_name")
     return scope.current.name
@@ -257,6 +271,9 @@ class Reference(InProcess):
     def _concoord_send(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         kwargs = {name: _as_argument(it) for name, it in kwargs.items()}
         return _call(self, method, *map(_as_argument, args), **kwargs)
+
+    def _concoord_object_name(self) -> str:
+        return self._concoord_name
 
     def _concoord_exists(self) -> bool:
         return running_for("concoord.get").exists(self._concoord_class, self._concoord_name)

@@ -17,7 +17,7 @@ import datetime
 import functools
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._base.search import RANGES_MAX
+from concoord._base.search import ranges_max
 from concoord._concoord import index_key, sort_key
 from concoord._host.runtime import text_forms
 from concoord._host.runtime.sorted_dict import AFTER_NONE, END
@@ -70,8 +70,8 @@ def ranges(index: Index, search: Search, entries: RecordRange) -> list[Range]:
         if given == []:
             return []
         if type(given) is list:
-            limit = RANGES_MAX
-        texts = given if type(given) is list else [given]
+            limit = ranges_max()
+        texts = dict.fromkeys(given) if type(given) is list else [given]
         places = [_Place(it, (number,)) for it in prefixes]
         found = [it for text in texts for it in reader.values(text, places)]
         prefixes = reader.narrowed(found, limit)

@@ -9,14 +9,18 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._base import rules
 from concoord._base.index import Index, indexes_of
 from concoord._base.search import Search, check_none
 from concoord._concoord import index_key, sort_key
+from concoord._host.code.index_keys import KeyReader
 from concoord._host.runtime import key_kinds, key_texts
 from concoord._host.runtime.functions import running_for
 from concoord._host.runtime.key_texts import Range
 from concoord._host.runtime.sorted_dict import AFTER_NONE, END, check_bound
 from concoord._host.runtime.zoned_keys import joined
+from concoord._values import caller_warnings
+from concoord._values.forwarding import name_text
 
 if TYPE_CHECKING:
     from concoord._concoord import RecordRange
@@ -155,6 +159,27 @@ def check_keys(index: Index, search: Search, entries: RecordRange, *, is_empty: 
         check_bound(entries, prefix, bound, lambda pair: pair[1][len(values)])
     if prefix and is_empty and (clash := entries.clash(prefix)):
         key_kinds.warn(f"a search in {index}", clash)
+    elif index.references is not None and search.values and rules.current.has_field_searches:
+        _warn_of_other_spellings(index, search.values[0], entries)
     for condition in _conditions(search):
         other = index_named(index.owner, condition.index_name)
         check_keys(other, condition, entries_of(other), is_empty=is_empty)
+
+
+def _warn_of_other_spellings(index: Index, given: Any, entries: RecordRange) -> None:
+    """Warn if a searched parent has further children, which name it as `"7"` in place of `7`."""
+    parents = given if type(given) is list else [given]
+    names = {name for name in map(name_text, parents) if isinstance(name, str)}
+    missed = {key for name in names for key in KeyReader.keys_for_name(name)}
+    missed -= {index_key((it,)) for it in parents}
+    # Most indexes have keys of only one kind. One read for each other kind shows that.
+    kinds = {kind for kind in {key[:1] for key in missed} if _has_prefix(entries, kind)}
+    if any(_has_prefix(entries, key) for key in missed if key[:1] in kinds):
+        caller_warnings.add(
+            f"a search in {index} misses children that name the same parent with another type, "
+            'such as 7 and "7". Store one type, or search with any_of([7, "7"])'
+        )
+
+
+def _has_prefix(entries: RecordRange, prefix: bytes) -> bool:
+    return bool(entries.scan(prefix, prefix + END, is_reverse=False, count=1))

@@ -1,4 +1,4 @@
-"""The parameters that some functions for methods have up to cluster version 4.
+"""The parameters that the search functions for methods have up to cluster version 4.
 
 A logged call of those versions must get the same `TypeError` for a wrong argument as in release
 2.3. Python writes that error, and its text depends on the version of Python. So the present

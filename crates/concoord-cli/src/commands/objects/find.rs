@@ -1,6 +1,6 @@
-//! `concoord objects find`: searches an index of a hosted class.
+//! `concoord objects find`: searches a hosted class or its index.
 
-use concoord::{Arguments, Client, Filter, Find, Row, Value};
+use concoord::{Arguments, Client, Fields, Filter, Find, Row, Value, ValueCount};
 use concoord_json::search_texts::{self, Condition};
 use concoord_json::{AsJson, AsPlainJson};
 use serde_json::json;
@@ -15,9 +15,10 @@ const CALLED_ROWS: usize = 100;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// The class and its index, such as Order.by_customer
-    #[arg(value_parser = index, value_name = "CLASS.INDEX")]
-    index: (String, String),
+    /// A class and its index, such as Order.by_customer. A class alone finds its objects by name,
+    /// as if the name were the only attribute of an index
+    #[arg(value_name = "CLASS[.INDEX]")]
+    searched: String,
 
     /// Values that the first attributes of the index must have. Each is converted to the type of
     /// its attribute
@@ -68,6 +69,14 @@ pub(crate) struct Options {
     #[arg(long, value_name = "JSON", requires = "call", value_parser = arguments)]
     args: Option<Arguments>,
 
+    /// Show these stored attributes of each object, such as customer,data.cents
+    #[arg(long, value_name = "PATHS", value_delimiter = ',', conflicts_with_all = ["count", "distinct"])]
+    fields: Vec<String>,
+
+    /// Show all public attributes of each object
+    #[arg(long, conflicts_with_all = ["fields", "count", "distinct"])]
+    all_fields: bool,
+
     /// Print only the number of objects
     #[arg(long, conflicts_with_all = ["reverse", "limit", "offset", "after", "call"])]
     count: bool,
@@ -75,14 +84,17 @@ pub(crate) struct Options {
     /// Print only the distinct values of the first index attribute without a positional value
     #[arg(long, conflicts_with_all = ["count", "call"])]
     distinct: bool,
+
+    /// With --distinct, also print how many objects have each value
+    #[arg(long, requires = "distinct")]
+    counts: bool,
 }
 
 impl Options {
     fn search(&self, client: &Client) -> Result<Find, Failure> {
-        let (class, index) = &self.index;
         let texts = |texts: &[String]| Vec::from_iter(texts.iter().cloned().map(Value::Str));
-        let mut find =
-            Find::new(&dotted(class, || interfaces(client))?, index, texts(&self.values));
+        let mut find = whole_search(client, &self.searched)?;
+        find.values = texts(&self.values);
         if !self.any_of.is_empty() {
             find.values.push(Value::List(texts(&self.any_of)));
         }
@@ -95,6 +107,11 @@ impl Options {
         find.after.clone_from(&self.after);
         find.call.clone_from(&self.call);
         find.args = self.args.clone().unwrap_or_default().positional;
+        if self.all_fields {
+            find.fields = Some(Fields::All);
+        } else if !self.fields.is_empty() {
+            find.fields = Some(Fields::Paths(self.fields.clone()));
+        }
         find.has_texts = true;
         // The output shows strings in JSON quotes, and some characters can be typed only as JSON
         // escapes. So a user may pass a value in quotes. If the search with the literal quotes
@@ -110,16 +127,20 @@ pub(crate) fn run(client: &Client, options: &Options, as_json: bool) -> Result<(
     if options.count {
         let count = client.count(&find)?;
         say_result(as_json, &json!({ "count": count }), &count.to_string());
+    } else if options.counts {
+        let counts = read_pages(&mut find, options.limit, |find| {
+            client.distinct_counts(find).map(|page| (page.counts, page.next))
+        })?;
+        show_counts(counts, as_json);
     } else if options.distinct {
         let values = read_pages(&mut find, options.limit, |find| {
             client.distinct(find).map(|page| (page.values, page.next))
         })?;
         show_values(values, as_json);
+    } else if as_json {
+        list_as_json(client, &mut find, options.limit)?;
     } else {
-        let rows = read_pages(&mut find, options.limit, |find| {
-            client.find(find).map(|page| (page.rows, page.next))
-        })?;
-        show_rows(rows, find.call.is_some(), as_json);
+        list_as_table(client, &mut find, options.limit)?;
     }
     let shows_table = !options.count && !as_json;
     if shows_table && let Some(cursor) = find.after {
@@ -129,12 +150,23 @@ pub(crate) fn run(client: &Client, options: &Options, as_json: bool) -> Result<(
     Ok(())
 }
 
+/// Returns the search without conditions for a text such as `Order`, `shop.Order` or
+/// `Order.by_customer`.
+fn whole_search(client: &Client, searched: &str) -> Result<Find, Failure> {
+    let classes = interfaces(client)?;
+    let is_class = classes.own.iter().any(|it| it.class == searched);
+    Ok(match searched.rsplit_once('.') {
+        Some((class, index)) if !is_class => Find::new(&dotted(class, || Ok(classes))?, index, []),
+        _ => Find::in_class(&dotted(searched, || Ok(classes))?),
+    })
+}
+
 /// Reads pages until it has `limit` results or the search ends. Afterwards `find.after` is the
 /// cursor from which to continue, or `None` if there are no more results.
 fn read_pages<T>(
     find: &mut Find,
     limit: Option<usize>,
-    read: impl Fn(&Find) -> Result<(Vec<T>, Option<String>), concoord::Error>,
+    mut read: impl FnMut(&Find) -> Result<(Vec<T>, Option<String>), concoord::Error>,
 ) -> Result<Vec<T>, Failure> {
     let mut all = Vec::new();
     loop {
@@ -158,16 +190,72 @@ fn show_values(values: Vec<Value>, as_json: bool) {
     }
 }
 
-fn show_rows(rows: Vec<Row>, has_results: bool, as_json: bool) {
+fn show_counts(counts: Vec<ValueCount>, as_json: bool) {
     if as_json {
-        say_json_line(&AsJson(&Value::List(rows.into_iter().map(Value::from).collect())));
-        return;
+        say_json_line(&AsJson(&Value::List(counts.into_iter().map(Value::from).collect())));
+    } else {
+        let cells =
+            |it: &ValueCount| vec![AsPlainJson(&it.value).to_string(), it.count.to_string()];
+        say(titled(&["VALUE", "COUNT"], counts.iter().map(cells)));
     }
-    let titles: &[_] = if has_results { &["NAME", "KEY", "RESULT"] } else { &["NAME", "KEY"] };
-    say(titled(
-        titles,
-        rows.into_iter().map(|row| cells(row).into_iter().take(titles.len()).collect()),
-    ));
+}
+
+/// Prints the rows as a JSON array. Only their texts are kept, since a row takes far more memory.
+fn list_as_json(client: &Client, find: &mut Find, limit: Option<usize>) -> Result<(), Failure> {
+    let rows = read_pages(find, limit, |find| {
+        let page = client.find(find)?;
+        let texts = page.rows.into_iter().map(|row| AsJson(&Value::from(row)).to_string());
+        Ok((texts.collect(), page.next))
+    })?;
+    let array = format!("[{}]", rows.join(","));
+    drop(rows);
+    say_json_line(&array);
+    Ok(())
+}
+
+/// Prints the rows as a table, with a column for each path.
+fn list_as_table(client: &Client, find: &mut Find, limit: Option<usize>) -> Result<(), Failure> {
+    let mut paths =
+        if let Some(Fields::Paths(paths)) = &find.fields { paths.clone() } else { Vec::new() };
+    let lines = read_pages(find, limit, |find| {
+        let page = client.find(find)?;
+        Ok((page.rows.iter().map(|row| cells(row, find, &mut paths)).collect(), page.next))
+    })?;
+    let mut titles = vec!["NAME"];
+    // The key of a search without an index would repeat the name.
+    if !find.index.is_empty() {
+        titles.push("KEY");
+    }
+    if find.call.is_some() {
+        titles.push("RESULT");
+    }
+    titles.extend(paths.iter().map(String::as_str));
+    say(titled(&titles, lines.into_iter()));
+    Ok(())
+}
+
+/// Returns one line of the table, and adds the paths that need a new column to `paths`. The cell of
+/// a path that the object lacks is empty.
+fn cells(row: &Row, find: &Find, paths: &mut Vec<String>) -> Vec<String> {
+    let text = |value: &Value| AsPlainJson(value).to_string();
+    let fields = row.fields.as_deref().unwrap_or_default();
+    for (path, _) in fields {
+        if !paths.contains(path) {
+            paths.push(path.clone());
+        }
+    }
+    let mut cells = vec![row.name.clone()];
+    if !find.index.is_empty() {
+        cells.push(Vec::from_iter(row.key.iter().map(text)).join(", "));
+    }
+    if find.call.is_some() {
+        cells.push(text(&row.result));
+    }
+    for path in paths {
+        let field = fields.iter().find(|(own, _)| own == path);
+        cells.push(field.map(|(_, value)| text(value)).unwrap_or_default());
+    }
+    cells
 }
 
 /// Returns a copy of the search in which each value that is a quoted JSON string, such as `"ann"`,
@@ -182,17 +270,6 @@ fn unquoted(find: &Find) -> Find {
         }
     }
     unquoted
-}
-
-fn cells(Row { name, key, result, .. }: Row) -> [String; 3] {
-    let key: Vec<_> = key.iter().map(|value| AsPlainJson(value).to_string()).collect();
-    [name, key.join(", "), AsPlainJson(&result).to_string()]
-}
-
-fn index(text: &str) -> Result<(String, String), &'static str> {
-    let (class, index) =
-        text.rsplit_once('.').ok_or("write CLASS.INDEX, such as Order.by_customer")?;
-    Ok((class.into(), index.into()))
 }
 
 fn filter(text: &str) -> Result<Filter, &'static str> {
