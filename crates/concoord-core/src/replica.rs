@@ -297,6 +297,7 @@ impl Replica {
             | Request::History
             | Request::Activity
             | Request::Retention
+            | Request::Tables(_)
             | Request::Backup => {
                 self.requests.handle(connection, request, self.base.facts(), &mut self.actions);
             }
@@ -310,7 +311,7 @@ impl Replica {
         } else {
             "this replica's objects have diverged or are being repaired; connect to another replica"
         };
-        if *request == Request::Backup {
+        if matches!(request, Request::Backup | Request::Tables(_)) {
             self.actions.answer(connection, Answer::NoBackup(reason.into()));
         } else {
             self.actions.push(Action::Disconnect(connection));

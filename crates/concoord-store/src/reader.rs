@@ -161,6 +161,12 @@ impl View {
         &self.tables
     }
 
+    /// Leaves out all tables but the wanted ones. The store does not change.
+    pub fn retain(&mut self, is_wanted: impl Fn(&str) -> bool) {
+        self.tables.retain(|name, _| is_wanted(name));
+        self.summaries.retain(|name, _| is_wanted(name));
+    }
+
     /// Returns the summary of the table with that name. An unknown table is empty.
     #[must_use]
     pub fn summary(&self, name: &str) -> Summary {

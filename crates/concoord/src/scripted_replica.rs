@@ -193,6 +193,7 @@ impl ClientConnection {
                 | Request::Events(..)
                 | Request::CancelEvents(_)
                 | Request::Keys(_)
+                | Request::Tables(_)
                 | Request::Backup => {
                     panic!("not part of this script")
                 }

@@ -126,6 +126,13 @@ impl Content {
     pub const fn dump(&self) -> Option<&Bytes> {
         if let Self::Dump(dump) = self { Some(dump) } else { None }
     }
+
+    /// Leaves out all tables but the wanted ones. A dump stays whole.
+    pub fn retain_tables(&mut self, is_wanted: impl Fn(&str) -> bool) {
+        if let Self::Tables(view) = self {
+            view.retain(is_wanted);
+        }
+    }
 }
 
 impl From<Option<Bytes>> for Content {

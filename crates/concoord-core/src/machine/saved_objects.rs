@@ -63,6 +63,12 @@ impl SavedObjects {
         &self.0.state.catalog.code
     }
 
+    /// Returns the name of the table that has the objects of a class.
+    #[must_use]
+    pub fn table_of<'a>(&self, class: &'a str) -> &'a str {
+        if self.code().classes().iter().any(|hosted| hosted == class) { class } else { TABLE }
+    }
+
     /// Returns the time of the last entry, in milliseconds since 1970.
     #[must_use]
     pub const fn time_ms(&self) -> u64 {

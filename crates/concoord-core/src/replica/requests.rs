@@ -212,7 +212,8 @@ impl Requests {
                 actions.answer(connection, interface(&class, facts.machine));
                 Ok(())
             }
-            Request::Backup => {
+            // The server leaves out the other tables.
+            Request::Backup | Request::Tables(_) => {
                 self.reads.push(connection, ReadKind::Backup);
                 Ok(())
             }

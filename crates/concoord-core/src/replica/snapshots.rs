@@ -40,7 +40,7 @@ use std::time::Duration;
 
 use concoord_protocol::call::ConnectionId;
 use concoord_protocol::error::ExternalError;
-use concoord_protocol::message::{Answer, SnapshotMetadata};
+use concoord_protocol::message::{Answer, SnapshotMetadata, TOO_MANY_BACKUPS};
 use concoord_protocol::quota::{DiskStatus, QuotaStatus};
 use concoord_protocol::view::{Change, Member, ReplicaId, View};
 use concoord_store::{Checkpoint, Summaries};
@@ -701,8 +701,7 @@ impl Snapshots {
             let action = if at < BACKUPS_MAX {
                 Action::Backup(connection, metadata.clone(), snapshot.clone())
             } else {
-                let busy = "too many backups are in progress: try again when one has ended";
-                Action::Answer(connection, Answer::NoBackup(busy.into()))
+                Action::Answer(connection, Answer::NoBackup(TOO_MANY_BACKUPS.into()))
             };
             parts.actions.push(action);
         }

@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::view::ClusterId;
 
+/// The reason with which a replica refuses a backup that would succeed later.
+pub const TOO_MANY_BACKUPS: &str = "too many backups are in progress: try again when one has ended";
+
 /// Describes the origin of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotMetadata {

@@ -89,6 +89,9 @@ pub enum Request {
     Differences,
     /// Return the faults of the host. [`Answer::Host`] follows. It needs version 4.
     Host,
+    /// Like [`Request::Backup`], but the backup has only the tables with these names, which spaces
+    /// separate. SQL queries read such a backup, and it can't be restored. It needs version 5.
+    Tables(String),
 }
 
 /// A step of a key rotation. Each step may be repeated.

@@ -140,7 +140,9 @@ impl Authorizer {
             Request::KeepAlive(session)
             | Request::Acknowledge { session, .. }
             | Request::Close(session) => self.check_session(*session),
-            Request::Admin(_) | Request::Backup | Request::Keys(_) => self.check_operator(),
+            Request::Admin(_) | Request::Backup | Request::Tables(_) | Request::Keys(_) => {
+                self.check_operator()
+            }
         }
     }
 

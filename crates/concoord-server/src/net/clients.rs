@@ -84,6 +84,8 @@ struct ConnectedClient {
     queries: RefCell<BTreeMap<u64, Query>>,
     /// Whether the audit log has an edit of this connection already.
     has_edited: Cell<bool>,
+    /// The argument of the client's open [`Request::Tables`].
+    wanted_tables: Cell<Option<String>>,
 }
 
 impl ConnectedClient {
@@ -160,6 +162,7 @@ impl Clients {
             calls: OpenCalls::default(),
             queries: RefCell::default(),
             has_edited: Cell::new(false),
+            wanted_tables: Cell::default(),
         });
         self.connections.borrow_mut().insert(id, Rc::clone(&client));
         usage.connections.update(|count| count + 1);
@@ -293,7 +296,7 @@ impl Clients {
             Request::Admin(admin) => {
                 self.audit.request("admin", identity, *source, &admin.to_string());
             }
-            Request::Backup => self.audit.request("backup", identity, *source, "snapshot save"),
+            Request::Backup | Request::Tables(_) => self.note_backup(client, &request),
             Request::Call(call) if call.method == Operation::ReadHistory.method() => {
                 match HistoryReaders::parse(&call.arguments) {
                     // A call that is sent twice gets one reply.
@@ -314,6 +317,17 @@ impl Clients {
         }
         self.inbox.post(Event::Request(id, authorizer.forward(request)));
         Ok(())
+    }
+
+    /// Records the request of a backup, and notes which tables the client wants.
+    fn note_backup(&self, client: &ConnectedClient, request: &Request) {
+        let wanted = if let Request::Tables(names) = request { Some(names.clone()) } else { None };
+        let detail = match &wanted {
+            Some(names) => format!("sql {names:.1000}"),
+            None => "snapshot save".into(),
+        };
+        self.audit.request("backup", client.authorizer.identity(), client.source, &detail);
+        client.wanted_tables.set(wanted);
     }
 
     /// Enforces [`CLIENT_QUERIES_MAX`].
@@ -531,17 +545,23 @@ impl Clients {
         &self,
         id: ConnectionId,
         metadata: SnapshotMetadata,
-        snapshot: Snapshot,
+        mut snapshot: Snapshot,
         store: SharedStore,
     ) {
-        if let Some(connection) = self.connection(id) {
-            let metrics = Rc::clone(&self.metrics);
-            self.spawn(async move {
-                if backup_sender::send_backup(connection, metadata, snapshot, store).await {
-                    metrics.record_backup();
-                }
-            });
+        let Some(client) = self.connections.borrow().get(&id).cloned() else { return };
+        let wanted_tables = client.wanted_tables.take();
+        if let Some(names) = &wanted_tables {
+            snapshot.content.retain_tables(|table| names.split(' ').any(|name| name == table));
         }
+        let connection = Rc::clone(&client.connection);
+        let metrics = Rc::clone(&self.metrics);
+        self.spawn(async move {
+            let is_sent = backup_sender::send_backup(connection, metadata, snapshot, store).await;
+            // A query must not silence the alert about missing backups.
+            if is_sent && wanted_tables.is_none() {
+                metrics.record_backup();
+            }
+        });
     }
 
     /// Makes the connection post [`Event::Drained`] once it has sent all queued answers.
