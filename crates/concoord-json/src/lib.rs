@@ -37,7 +37,7 @@ pub use self::complete::{fields, to_complete_json};
 pub use self::history_json::{record_to_json, time_to_json};
 pub use self::integers::Integers;
 pub use self::output::{AsJson, exception_to_json, to_json};
-pub use self::plain::AsPlainJson;
+pub use self::plain::{AsPlainJson, root_of};
 pub use self::quota_json::quotas_to_json;
 
 /// Names of the instance kinds in JSON.

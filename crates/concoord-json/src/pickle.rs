@@ -31,6 +31,21 @@ mod tests {
     }
 
     #[test]
+    fn outline_gives_the_value_of_a_member_that_is_stored_by_name() {
+        // `getattr(shop.Size, "BIG")`, as Python 3.11.2 pickles the member.
+        let bytes =
+            b"\x8c\x08builtins\x8c\x07getattr\x93\x8c\x04shop\x8c\x04Size\x93\x8c\x03BIG\x86R.";
+        let pickle = Pickle::read(bytes).unwrap();
+        for (repr, expected) in [("7", "7"), ("'xl'", r#""xl""#), ("(1, 2)", r#""BIG""#)] {
+            let shape = format!(r#"{{"form": "ENUM", "names": ["BIG"], "values": ["{repr}"]}}"#);
+            let outline = format!(r#"# {{"module": "shop", "shapes": {{"Size": {shape}}}}}"#);
+            let sources = [("concoord/notes/outlines/shop.py".into(), outline.into())].into();
+            let forms = ClassForms::with_outlines(&sources);
+            assert_eq!(to_complete_json(Tree::new(&pickle, &forms).value(pickle.root())), expected);
+        }
+    }
+
+    #[test]
     fn no_change_of_a_byte_causes_a_panic() {
         let sample = hex::decode(SAMPLE).unwrap();
         let expected = r#"[{"$ref":"state"},"2027-01-31T00:00:00+00:00",[1],[2],"00000000-0000-0000-0000-000000000003",-1180591620717411303424]"#;

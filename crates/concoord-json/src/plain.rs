@@ -81,7 +81,8 @@ fn write(value: &Value, place: Place, to: &mut dyn Write) -> fmt::Result {
 }
 
 /// Returns the value that stands for an instance of a type such as `HttpUrl` or `Path`.
-pub(crate) fn root_of(instance: &Instance) -> Option<&Value> {
+#[must_use]
+pub fn root_of(instance: &Instance) -> Option<&Value> {
     let [(name, root)] = instance.fields.as_slice() else { return None };
     let module = instance.module.as_str();
     let is_wrapper = module.starts_with("pydantic")

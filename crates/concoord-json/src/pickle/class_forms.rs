@@ -7,6 +7,9 @@
 use std::collections::HashMap;
 
 use concoord_protocol::code::Sources;
+use concoord_protocol::code_notes::OUTLINES;
+use concoord_protocol::value::Value;
+use serde::Deserialize;
 
 const ENUMS: [&str; 5] = ["Enum", "IntEnum", "StrEnum", "Flag", "IntFlag"];
 
@@ -15,7 +18,27 @@ const DEPTH_MAX: usize = 3;
 
 /// The forms of classes, by their dotted names.
 #[derive(Debug, Default)]
-pub struct ClassForms(HashMap<String, Option<Form>>);
+pub struct ClassForms {
+    forms: HashMap<String, Option<Form>>,
+    /// For each enum, the values of its members by their names. Only outlines have them.
+    members: HashMap<String, HashMap<String, Value>>,
+}
+
+/// The description of a module. `outlines.py` in the Python package defines it.
+#[derive(Deserialize)]
+struct Outline {
+    module: String,
+    shapes: HashMap<String, Shape>,
+}
+
+#[derive(Deserialize)]
+struct Shape {
+    form: String,
+    /// The fields in their order, or the members of an enum.
+    names: Vec<String>,
+    /// The `repr` of the value of each member of an enum.
+    values: Vec<String>,
+}
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Form {
@@ -44,8 +67,43 @@ impl ClassForms {
         all
     }
 
+    /// Like [`ClassForms::of`], but also reads the [outlines](OUTLINES), which a cluster stores from
+    /// version 5 on. They describe more classes, such as those with bases and those of packages.
+    #[must_use]
+    pub fn with_outlines(sources: &Sources) -> Self {
+        let mut all = Self::of(sources);
+        for (_, text) in sources.iter().filter(|(path, _)| path.starts_with(OUTLINES)) {
+            let json = text.strip_prefix(b"# ").unwrap_or_default();
+            let Ok(Outline { module, shapes }) = serde_json::from_slice(json) else { continue };
+            for (name, shape) in shapes {
+                all.add_shape(format!("{module}.{name}"), shape);
+            }
+        }
+        all
+    }
+
     pub(super) fn get(&self, class: &str) -> Option<&Form> {
-        self.0.get(class)?.as_ref()
+        self.forms.get(class)?.as_ref()
+    }
+
+    /// Returns the value of a member of an enum, if that value is a number or a simple text.
+    pub(super) fn member(&self, class: &str, name: &str) -> Option<&Value> {
+        self.members.get(class)?.get(name)
+    }
+
+    fn add_shape(&mut self, class: String, Shape { form, names, values }: Shape) {
+        let form = match form.as_str() {
+            "TUPLE" => Form::NamedTuple(names),
+            "POSITIONS" => Form::Dataclass(names),
+            "ENUM" | "FLAG" => {
+                let members = names.into_iter().zip(values);
+                let members = members.filter_map(|(name, repr)| Some((name, literal(&repr)?)));
+                self.members.insert(class.clone(), members.collect());
+                Form::Enum
+            }
+            _ => return,
+        };
+        self.forms.insert(class, Some(form));
     }
 
     fn read(&mut self, outer: &str, lines: &[&str], depth: usize) {
@@ -57,12 +115,20 @@ impl ClassForms {
                     self.read(&class, body, depth + 1);
                 }
                 // Of two classes with one name, either may be in use.
-                let known = self.0.entry(class).and_modify(|it| *it = None);
+                let known = self.forms.entry(class).and_modify(|it| *it = None);
                 known.or_insert_with(|| form(decorator, rest, body));
             }
             decorator = line;
         }
     }
+}
+
+/// Reads the `repr` of a number, or of a text without escapes.
+fn literal(repr: &str) -> Option<Value> {
+    if let Some(text) = repr.strip_prefix(['\'', '"']) {
+        return text.strip_suffix(['\'', '"']).filter(|it| !it.contains('\\')).map(Value::from);
+    }
+    repr.parse().map(Value::Int).or_else(|_| repr.parse().map(Value::Float)).ok()
 }
 
 /// `rest` follows the name of the class.

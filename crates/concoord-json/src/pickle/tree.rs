@@ -312,7 +312,17 @@ impl<'a> Tree<'a> {
                 self.dict(&instance.entries)
             }
             ("collections.deque", _) => self.list(&instance.items),
+            ("builtins.complex", [real, imaginary])
+                if let Object::Float(real) = pickle.get(*real)
+                    && let Object::Float(imaginary) = pickle.get(*imaginary) =>
+            {
+                Value::Complex(*real, *imaginary)
+            }
             ("builtins.complex", _) => self.list(args),
+            ("decimal.Decimal", [text]) => {
+                let value = self.value(*text);
+                if let Value::Str(text) = value { Value::Decimal(text) } else { value }
+            }
             ("ipaddress.IPv4Address", [bits]) => {
                 Ipv4Addr::from_bits(pickle.int(*bits)?.try_into().ok()?).to_string().into()
             }
@@ -321,7 +331,8 @@ impl<'a> Tree<'a> {
             ("builtins.getattr", [owner, name])
                 if matches!(pickle.get(*owner), Object::Global(..)) =>
             {
-                self.value(*name)
+                let member = self.member(*owner, *name);
+                member.unwrap_or_else(|| self.value(*name))
             }
             ("zoneinfo.ZoneInfo", [key, _]) => self.value(*key),
             ("datetime.date", _) => Value::Date(date(bytes()?.try_into().ok()?)),
@@ -346,9 +357,16 @@ impl<'a> Tree<'a> {
         })
     }
 
+    /// Returns the value of a member of an enum that the pickle has stored by its name.
+    fn member(&self, class: Id, name: Id) -> Option<Value> {
+        let class = self.pickle.global(class)?;
+        self.class_forms.member(&class, self.pickle.text(name)?).cloned()
+    }
+
     /// Adds the time zone. Only a fixed offset is known without the rules of the zone.
     fn zoned(&mut self, class: &str, local: String, fold: u8, zone: Option<&Id>) -> Value {
-        let Some(zone) = zone else { return Value::Str(local) };
+        let typed = if class == "datetime.time" { Value::Time } else { Value::DateTime };
+        let Some(zone) = zone else { return typed(local) };
         let Some(offset) = self.offset(*zone) else {
             let parts = [
                 ("local", local.into()),
@@ -359,7 +377,7 @@ impl<'a> Tree<'a> {
         };
         let (sign, size) = (if offset < 0 { '-' } else { '+' }, offset.unsigned_abs());
         let seconds = if size % 60 == 0 { String::new() } else { format!(":{:02}", size % 60) };
-        Value::Str(format!("{local}{sign}{:02}:{:02}{seconds}", size / 3600, size / 60 % 60))
+        typed(format!("{local}{sign}{:02}:{:02}{seconds}", size / 3600, size / 60 % 60))
     }
 
     /// Returns the seconds by which a time zone is ahead of UTC, if they are fixed.
