@@ -159,6 +159,10 @@ class Client:
     @property
     def name(self) -> str:
         """The name of the object. It is empty for the default object."""
+    def known_addresses(self) -> list[str]:
+        """Return the addresses at which the client would look for replicas now."""
+    def key_file(self) -> str | None:
+        """Return the file with the key or token, or `None` if that is the default file."""
     def health(self) -> tuple[str, float, int | None, int]:
         """Return the session's state, the seconds in it, the session number, and the losses."""
     @property

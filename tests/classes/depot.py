@@ -1,150 +1,121 @@
-"""A hosted class that uses everything on which replicas of two releases could disagree."""
+"""Classes for the tests of SQL."""
 
-from __future__ import annotations
-
-import collections
 import dataclasses
 import datetime
-import decimal
 import enum
-import hashlib
-import random
-import uuid
 from typing import NamedTuple
+from zoneinfo import ZoneInfo
+
+import attrs
+import numpy as np  # noqa: F401 - a replica takes only values of modules that it has imported
+import pydantic
 
 import concoord
-from concoord.exception import BlockingReturn
-from concoord.threadingobject.dcondition import DCondition
 
 
 class Size(enum.Enum):
-    SMALL = "s"
-    LARGE = "l"
+    SMALL = 1
+    LARGE = 2
 
 
-class Care(enum.IntFlag):
-    DRY = 1
-    COLD = 2
-
-
-class Shelf(NamedTuple):
-    aisle: int
-    level: int
-
-
-@dataclasses.dataclass(frozen=True, slots=True)
-class Parcel:
-    id: uuid.UUID
-    label: str
-    size: Size
-    shelf: Shelf
-    received: datetime.datetime
-
-
-@dataclasses.dataclass(slots=True)
-class Account:
-    fees: decimal.Decimal
-    parcels: int = 0
+class Color(str, enum.Enum):
+    RED = "red"
 
 
 @dataclasses.dataclass
-class Reminder:
-    note: str
-    care: Care
-    day: datetime.date
+class Box:
+    left: object
+    right: object
 
 
-class UnknownParcelError(LookupError):
-    pass
+@dataclasses.dataclass(frozen=True, slots=True)
+class Sealed:
+    left: object
+    right: object
 
 
-class Depot:
+@dataclasses.dataclass(frozen=True, slots=True)
+class Stamped(Sealed):
+    stamp: int
+
+
+class Pair(NamedTuple):
+    left: object
+    right: object
+
+
+@attrs.define
+class Crate:
+    left: object
+    right: object
+
+
+class Parcel(pydantic.BaseModel):
+    left: object
+    right: object
+
+
+class Shelf:
+    """Has any attributes."""
+
+    def fill(self, attributes):
+        vars(self).clear()
+        vars(self).update(attributes)
+
+    def add_times(self, zone, times):
+        """A client can't send a time with its zone while the clocks change."""
+        self.times = [
+            datetime.datetime(*it, tzinfo=ZoneInfo(zone), fold=fold)
+            for it in times
+            for fold in (0, 1)
+        ]
+
+    def entangle(self):
+        self.ring = [1]
+        self.ring.append(self.ring)
+        self.tree = None
+        for _ in range(12):
+            self.tree = Box(self.tree, self.tree)
+
+
+class Customer:
     def __init__(self):
-        self.parcels = {}
-        # The hashes of UUIDs and numbers are the same in all versions of Python.
-        self.ids = set()
-        self.shelves = set()
-        self.labels = set()
-        self.sizes = frozenset(Size)
-        self.account = Account(decimal.Decimal("0.00"))
-        self.shipped = collections.deque(maxlen=20)
-        self.reminded = []
-        self.couriers = []
-        self.lost_sessions = 0
-        self.dice = random.Random(7)
-        self.gate = DCondition()
+        self.email = None
+        self.notes = concoord.SortedDict()
+        self.unused = concoord.SortedDict()
+        self.box = Box(1, concoord.SortedDict())
 
-    def receive(self, label):
-        shelf = Shelf(random.randrange(100), self.dice.randrange(100))
-        now = datetime.datetime.now(datetime.timezone.utc)
-        parcel = Parcel(uuid.uuid4(), label, random.choice(list(Size)), shelf, now)
-        self.parcels[parcel.id] = parcel
-        self.ids.add(parcel.id)
-        self.shelves.add(shelf)
-        self.labels.add(label)
-        self.account.fees += decimal.Decimal("1.10")
-        self.account.parcels += 1
-        return parcel
+    def note(self, key, text):
+        self.notes[key] = text
+        self.box.right[text] = key
 
-    def ship(self):
-        """Remove a parcel. Which one depends on the order of a set."""
-        parcel = self.parcels.pop(self.ids.pop())
-        self.shelves.discard(parcel.shelf)
-        self.labels.discard(parcel.label)
-        self.shipped.append(parcel)
-        return parcel
 
-    def find(self, parcel):
-        if parcel.id not in self.parcels:
-            raise UnknownParcelError(parcel.id)
-        return self.parcels[parcel.id] == parcel
+class Customer_notes:  # noqa: N801 - collides with the table of a `SortedDict`
+    def touch(self):
+        self.touched = True
 
-    def remind(self, seconds, note):
-        reminder = Reminder(note, Care.DRY | Care.COLD, datetime.date.today())
-        concoord.call_later(seconds, "_reminded", reminder)
 
-    def _reminded(self, reminder):
-        # A timer has its own random numbers.
-        self.reminded.append((reminder, uuid.uuid1(), datetime.datetime.now()))
-        self.call_courier(reminder.note)
+class Order:
+    def place(self, customer, cents):
+        self.customer = customer
+        self.cents = cents
 
-    def await_call(self, _concoord_command):
-        self.couriers.append(_concoord_command)
-        raise BlockingReturn
 
-    def remind_and_wait(self, seconds, note, _concoord_command):
-        del self.reminded[:-5]
-        self.remind(seconds, note)
-        self.await_call(_concoord_command)
+class Counter:
+    """Has the name of a built-in class."""
 
-    def call_courier(self, note):
-        """End the oldest waiting call. Return whether there was one."""
-        return bool(self.couriers) and concoord.wake(self.couriers.pop(0), note)
+    def touch(self):
+        self.touched = True
 
-    def enter_gate(self, _concoord_command):
-        return self.gate.acquire(_concoord_command)
 
-    def leave_gate(self, _concoord_command):
-        self.gate.release(_concoord_command)
+class Wallet:
+    def __init__(self):
+        self.balance = 0
 
-    def checksum(self):
-        """Hash the state with the order of its sets. Replicas compare it, since it is logged."""
-        state = [value for value in vars(self).values() if value not in (self.dice, self.gate)]
-        return hashlib.sha256(repr([state, self.dice.getstate()]).encode()).hexdigest()
+    def add(self, amount):
+        self.balance += amount
 
-    @concoord.readonly
-    def contents(self):
-        """Return the state, with the queues and the generator as simpler values."""
-        return {
-            **vars(self),
-            "shipped": list(self.shipped),
-            "couriers": [(*each.client, each.command) for each in self.couriers],
-            # The sessions of the readers end, too.
-            "lost_sessions": self.lost_sessions > 0,
-            "dice": sum(self.dice.getstate()[1]),
-            "gate": (self.gate.lock.holder is not None, len(self.gate.lock.queue)),
-        }
-
-    def __concoord_lost__(self, session):
-        self.lost_sessions += 1
-        self.couriers = [each for each in self.couriers if each.client.session != session]
+    @concoord.atomic
+    def transfer(self, to, amount):
+        self.balance -= amount
+        concoord.get(Wallet, to).add(amount)

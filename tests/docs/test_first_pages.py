@@ -77,13 +77,10 @@ def test_readme_prints_what_it_shows() -> None:
 
 
 def test_guide_to_data_loads_queries_and_migrates_it() -> None:
-    _, *examples, query = blocks(DATA, "python")
-    (export,) = blocks(DATA, "console")
+    _, *examples = blocks(DATA, "python")
     (hook,) = blocks("docs/reference/indexes.md", "python")
     with Cluster(1, ["sales.Customer", "sales.Order"]) as cluster:
         assert_comments_show_output(cluster, *examples)
-        subprocess.run([*CONCOORD, *export.split()[2:], "-b", cluster.address], check=True)
-        assert_comments_show_output(cluster, query)
         edit("sales.py", "class Order", textwrap.indent(hook, "    ") + "class Order")
         subprocess.run([*CONCOORD, "upgrade", "sales.Customer", "-b", cluster.address], check=True)
         assert "{'text': 'called'," in python(cluster, examples[0], "print(ada.latest_notes())")[-1]

@@ -55,6 +55,8 @@ def test_backup_is_exported_as_it_is_after_the_conversion(stored):
     for key, parcel in depot["state"]["parcels"].items():
         assert (parcel["$class"], parcel["id"]) == ("depot.Parcel", key)
     assert depot["timers"][0]["method"] == "_reminded"
+    rows = json.loads(stored.output("sql", "FROM Depot", "--json", "--backup", "backup"))
+    assert {it["object_name"]: it["parcels"] for it in rows}[NAMES[0]] == depot["state"]["parcels"]
 
     stored.use_stored_python()
     stored.restore_backup()

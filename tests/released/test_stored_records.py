@@ -157,6 +157,18 @@ def test_each_point_of_the_archive_opens(stored):
 
 
 @pytest.mark.parametrize("release", ["2.1", "2.2", "2.3"])
+def test_sql_finds_each_exported_object(stored, release):
+    exported = map(json.loads, (RELEASED / release / "export.jsonl").read_bytes().splitlines())
+    expected = {(it["class"], it["name"]) for it in exported if it["type"] == "object"}
+    tables = json.loads(stored.output("sql", "--json", "--backup", "backup"))
+    # A condition on all columns makes DuckDB convert each value.
+    each = "SELECT '{class}' AS c, object_name AS n FROM \"{name}\" t WHERE t::TEXT > ''"
+    query = " UNION ".join(each.format(**table) for table in tables)
+    rows = json.loads(stored.output("sql", query, "--json", "--backup", "backup"))
+    assert {(it["c"], it["n"]) for it in rows} >= expected
+
+
+@pytest.mark.parametrize("release", ["2.1", "2.2", "2.3"])
 def test_export_keeps_its_lines_and_keys(stored, release):
     exported = list(map(json.loads, stored.output("export", "--backup", "backup").splitlines()))
     for line in (RELEASED / release / "export.jsonl").read_text(encoding="utf-8").splitlines():

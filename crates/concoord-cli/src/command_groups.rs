@@ -13,7 +13,7 @@ struct Group {
 const GROUPS: [Group; 7] = [
     Group {
         heading: "Everyday commands",
-        commands: &["dev", "replica", "status", "upgrade", "call", "objects", "console"],
+        commands: &["dev", "replica", "status", "upgrade", "call", "objects", "sql", "console"],
     },
     Group { heading: "Classes", commands: &["check", "classes", "object", "gateway"] },
     Group {

@@ -41,6 +41,7 @@ pub(crate) mod route53;
 #[cfg(feature = "route53")]
 pub(crate) mod route53_keys;
 pub(crate) mod snapshot;
+pub(crate) mod sql;
 pub(crate) mod status;
 pub(crate) mod supervise;
 pub(crate) mod timers;

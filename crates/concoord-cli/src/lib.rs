@@ -33,7 +33,7 @@ use commands::dns;
 use commands::etcd;
 use commands::{
     archive, bench, call, calls, check, classes, clock, export, force_solo, jobs, key, lock, locks,
-    logger, members, object, objects, quota, rebuild, replica, restore, snapshot, status,
+    logger, members, object, objects, quota, rebuild, replica, restore, snapshot, sql, status,
     supervise, timers, top, upgrade, worker,
 };
 #[cfg(feature = "gateway")]
@@ -182,6 +182,11 @@ enum Command {
     Archive(archive::Command),
     /// Write the objects of a cluster or a backup as JSON Lines
     Export(export::Options),
+    /// Run an SQL query on a copy of the objects, or list the tables
+    ///
+    /// Each class is a table, and each attribute a column. The query runs on this host, and needs
+    /// DuckDB: pip install 'concoord-rs[sql]'. A running cluster needs the cluster key.
+    Sql(sql::Options),
     /// Move in from etcd
     #[command(subcommand)]
     #[cfg(feature = "etcd")]
@@ -299,6 +304,7 @@ fn run(
         Some(Command::Semaphore(options)) => return lock::semaphore(&options, &own_program()?),
         Some(Command::Elect(options)) => return lock::elect(&options, &own_program()?),
         Some(Command::Supervise(options)) => return supervise::run(&options),
+        Some(Command::Sql(options)) => return sql::run(&options, python.as_deref()),
         Some(Command::Check(options)) => return check::run(&options, python),
         #[cfg(feature = "gateway")]
         Some(Command::Dev(options)) => dev::run(&options, own_program()?, python.as_deref()),

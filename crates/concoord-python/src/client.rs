@@ -315,6 +315,16 @@ impl Client {
         &self.object.name
     }
 
+    /// Returns the addresses at which the client would look for replicas now.
+    fn known_addresses(&self, py: Python<'_>) -> Vec<String> {
+        py.detach(|| self.client.known_addresses())
+    }
+
+    /// Returns the file with the key or token, or `None` if that is the default file.
+    fn key_file(&self) -> Option<&std::ffi::OsStr> {
+        self.client.key_file().map(std::path::Path::as_os_str)
+    }
+
     /// Returns the session's state, for how many seconds it has been reconnecting, its number, and
     /// how many sessions of this client have ended.
     fn health(&self, py: Python<'_>) -> (&'static str, f64, Option<u64>, u64) {

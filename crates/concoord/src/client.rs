@@ -398,6 +398,24 @@ impl Client {
         }
     }
 
+    /// Returns the addresses at which the client would look for replicas now. `db.sql` passes them to
+    /// the process that copies the data.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn known_addresses(&self) -> Vec<String> {
+        self.shared().lock().session.known_addresses().iter().map(ToString::to_string).collect()
+    }
+
+    /// Returns the file with the client's key or token, or `None` if that is the default file.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_file(&self) -> Option<&std::path::Path> {
+        match self.bootstrap.credentials() {
+            concoord_auth::Credentials::Named(path) => Some(path),
+            concoord_auth::Credentials::Received(_) | concoord_auth::Credentials::Default => None,
+        }
+    }
+
     /// Returns whether closing the client would cut off a call, or release something of a built-in
     /// object. What hosted objects keep for the session does not count.
     #[doc(hidden)]

@@ -255,7 +255,7 @@ impl Route {
         }
     }
 
-    fn known(&self) -> Vec<Address> {
+    pub(crate) fn known(&self) -> Vec<Address> {
         let bootstrap = self.bootstrap.addresses_with(&self.found).into_iter().map(Address::Ip);
         let members = self.members.iter().cloned();
         if self.reaches_members {

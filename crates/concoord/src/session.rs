@@ -264,6 +264,11 @@ impl Session {
         self.route.set_bootstrap_only();
     }
 
+    /// Returns the addresses of the bootstrap, and those of the members that a replica last reported.
+    pub(crate) fn known_addresses(&self) -> Vec<Address> {
+        self.route.known()
+    }
+
     /// Makes a call, or a poll for events.
     pub fn call(&mut self, now: Duration, ticket: Ticket, mut new_call: NewCall) {
         let guarding = new_call.guard.as_ref().map(|guard| &guard.object);

@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from datetime import datetime
 
+    from duckdb import DuckDBPyRelation
     from typing_extensions import Self, Unpack
 
     from concoord._base.index import IndexOf
@@ -295,6 +296,19 @@ class Session:
             follow=follow,
         )
 
+    def sql(self, query: str, /, params: object = None) -> DuckDBPyRelation:
+        """Run an SQL query on a copy of the objects from one moment. Return DuckDB's relation.
+
+        >>> db.sql("SELECT sum(cents) FROM Invoice WHERE status = ?", params=["open"]).fetchall()
+        [(1700,)]
+
+        Each class is a table, and each attribute a column. `params` is a list for `?`, or a dict
+        for `$name`. This needs the extra `sql`, and a folder or the cluster key.
+        """
+        from concoord._client.sql.queries import query_in_thread
+
+        return query_in_thread(self._client, query, params)
+
     def transaction(self) -> Transaction:
         """Collect the calls of a `with` or `async with` block, and run them all or not at all.
 
@@ -403,6 +417,12 @@ class AsyncSession(Session):
     ) -> AsyncEvents:
         """Start to read the events of all objects of a hosted class."""
         return await AsyncEvents(class_client(self._client, cls), after, OF_CLASS)._start()  # noqa: SLF001
+
+    async def sql(self, query: str, /, params: object = None) -> DuckDBPyRelation:  # type: ignore[override]
+        """Run an SQL query in another thread. Return DuckDB's relation, which has the rows."""
+        from concoord._client.sql.queries import query_in_task
+
+        return await query_in_task(self._client, query, params)
 
 
 def connection_arguments(bootstrap: str, timeout: Duration) -> tuple[str, float]:

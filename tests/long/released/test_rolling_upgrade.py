@@ -121,6 +121,15 @@ def records_in(data: Path) -> set[tuple]:
             return set(database.execute("SELECT tab, key, version, value FROM records"))
 
 
+def test_sql_reads_from_replicas_of_both_releases(rollout, cluster):
+    create_idle_objects(cluster.bootstrap)
+    rollout.replace(0, "new")
+    for address in cluster.addresses[:2]:
+        with concoord.Session(address) as db:
+            query = "SELECT count(*) FROM Account WHERE object_name = 'idle account'"
+            assert db.sql(query).fetchall() == [(1,)]
+
+
 def test_class_upgrade_is_refused_between_releases(rollout, cluster):
     rollout.replace(0, "new")
     # Each member has applied the entry with the versions of the new one.

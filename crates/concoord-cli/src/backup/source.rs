@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use concoord_auth::KeyStore;
+use concoord_protocol::message::Request;
 use concoord_server::storage::closed_folder::ClosedFolder;
 use concoord_server::storage::{BackupFile, BackupFileError};
 use indicatif::ProgressFinish;
@@ -20,6 +21,7 @@ use crate::backup::transfer::{self, BUFFER_BYTES, progress};
 use crate::exit::{Exit, Failure};
 use crate::options::cluster::ClusterOptions;
 use crate::options::typed_time::time_ms;
+use crate::replica_connection::ReplicaConnection;
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct AtOption {
@@ -119,12 +121,24 @@ impl Source {
         timeout: Duration,
         folder: &Path,
     ) -> Result<Self, Failure> {
+        let mut connection = transfer::connect(cluster, timeout)?;
+        Self::request(&mut connection, &Request::Backup, cluster, timeout, folder)
+    }
+
+    /// Like [`Source::fetch`], with this request on an open connection.
+    pub(crate) fn request(
+        connection: &mut ReplicaConnection,
+        request: &Request,
+        cluster: &ClusterOptions,
+        timeout: Duration,
+        folder: &Path,
+    ) -> Result<Self, Failure> {
         let unwritten = |error| transfer::not_written(folder, &error);
         let file = BufWriter::with_capacity(
             BUFFER_BYTES,
             tempfile::tempfile_in(folder).map_err(unwritten)?,
         );
-        let (.., file) = transfer::download(cluster, timeout, folder, || file)?;
+        let (.., file) = transfer::request_backup(connection, request, timeout, folder, || file)?;
         let file = file.into_inner().map_err(|error| unwritten(error.into()))?;
         Self::check(Ok(file), "the backup".into(), &cluster.credentials()?.path())
     }

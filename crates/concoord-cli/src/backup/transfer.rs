@@ -22,19 +22,36 @@ pub(crate) const BUFFER_BYTES: usize = 256 << 10;
 
 /// Requests a backup from a replica, and writes it to what `open` returns once it arrives. Returns
 /// its metadata, its state, the bytes of its object, and the writer. Errors name `file`.
-#[expect(clippy::wildcard_enum_match_arm, reason = "other answers are ignored")]
 pub(crate) fn download<W: Write>(
     cluster: &ClusterOptions,
     timeout: Duration,
     file: &Path,
     open: impl FnOnce() -> W,
 ) -> Result<(SnapshotMetadata, Snapshot, Option<u64>, W), Failure> {
-    let unwritten = |error| not_written(file, &error);
+    request_backup(&mut connect(cluster, timeout)?, &Request::Backup, timeout, file, open)
+}
+
+/// Connects to a replica that can send a backup.
+pub(crate) fn connect(
+    cluster: &ClusterOptions,
+    timeout: Duration,
+) -> Result<ReplicaConnection, Failure> {
     let boot = cluster.bootstrap();
     // If none is ready, one may become so within the timeout.
-    let mut connection =
-        ReplicaConnection::open(&first_ready(&boot, timeout).unwrap_or(boot), timeout)?;
-    connection.send(&Request::Backup).map_err(broken)?;
+    ReplicaConnection::open(&first_ready(&boot, timeout).unwrap_or(boot), timeout)
+}
+
+/// Like [`download`], on an open connection. `request` is [`Request::Backup`] or [`Request::Tables`].
+#[expect(clippy::wildcard_enum_match_arm, reason = "other answers are ignored")]
+pub(crate) fn request_backup<W: Write>(
+    connection: &mut ReplicaConnection,
+    request: &Request,
+    timeout: Duration,
+    file: &Path,
+    open: impl FnOnce() -> W,
+) -> Result<(SnapshotMetadata, Snapshot, Option<u64>, W), Failure> {
+    let unwritten = |error| not_written(file, &error);
+    connection.send(request).map_err(broken)?;
     let (metadata, header) = loop {
         match connection.receive(timeout).map_err(broken)? {
             Answer::Backup(metadata, header) => break (metadata, header),

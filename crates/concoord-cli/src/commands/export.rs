@@ -5,7 +5,7 @@
 //! reads pickles as data. So it needs no signature, no Python and none of the classes.
 
 mod hosted_records;
-mod lines;
+pub(crate) mod lines;
 pub(crate) mod saved;
 
 use std::io::{self, BufWriter, IsTerminal};

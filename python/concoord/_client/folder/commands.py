@@ -44,7 +44,7 @@ def run_with_folder(arguments: list[str], boot: BootOption) -> int:
         state = "has no data of ConCoord" if os.path.exists(_path(folder)) else "does not exist"  # noqa: PTH110 - never raises
         _complain(f"the folder {folder!r} {state}: name a folder that `concoord.open` has created")
         return _EXIT_USAGE
-    if command[0] == "export" or command == ["snapshot", "save"]:
+    if command[0] in {"export", "sql"} or command == ["snapshot", "save"]:
         return _read(arguments, boot, with_path)
     drops_values = command[0] == "upgrade" and "--drop-values" in arguments
     needs_backup = drops_values and not any(it.startswith("--backups") for it in arguments)

@@ -27,7 +27,19 @@ pub(super) fn of_table<'a>(
     section: impl Fn(&str, u8) -> Records<'a, ExportError>,
     lines: &mut Lines<'_>,
 ) -> Result<(), ExportError> {
-    for record in section(class, OBJECT) {
+    objects(class, section(class, OBJECT), lines)?;
+    items(class, section(class, ITEM), lines)
+}
+
+fn objects(
+    class: &str,
+    records: Records<'_, ExportError>,
+    lines: &mut Lines<'_>,
+) -> Result<(), ExportError> {
+    for record in records {
+        if !lines.to.wants_objects(class) {
+            break;
+        }
         let (key, value) = record?;
         let name = String::from_utf8_lossy(key.get(1..).unwrap_or_default()).into();
         let name = ObjectName { class: class.into(), name };
@@ -36,7 +48,7 @@ pub(super) fn of_table<'a>(
         let [state, waits, ..] = *pickle.items(pickle.root()) else { return Err(unknown_form()) };
         object(&pickle, &name, state, timers_in(&pickle, waits), lines)?;
     }
-    items(class, section(class, ITEM), lines)
+    Ok(())
 }
 
 fn items(
@@ -44,14 +56,17 @@ fn items(
     records: Records<'_, ExportError>,
     lines: &mut Lines<'_>,
 ) -> Result<(), ExportError> {
-    let (mut head, mut attribute) = (Vec::new(), Value::None);
+    let mut head = Vec::new();
+    let mut attribute = String::new();
+    let mut is_wanted = false;
     for record in records {
         let (key, value) = record?;
         let key = ItemKey::parse(&key).ok_or_else(unknown_form)?;
         if key.sort_key.is_empty() {
-            (head, attribute) =
-                (key.head.into(), Value::Str(String::from_utf8_lossy(&value).into()));
-        } else if key.head == head {
+            head = key.head.into();
+            attribute = String::from_utf8_lossy(&value).into();
+            is_wanted = lines.to.begin_mapping(class, &attribute);
+        } else if is_wanted && key.head == head {
             let name = ObjectName { class: class.into(), name: key.name.into() };
             let pickle = Pickle::read(&value).map_err(ExportError::Read)?;
             let [key, value] = *pickle.items(pickle.root()) else { return Err(unknown_form()) };
@@ -59,15 +74,8 @@ fn items(
             let [key, value] = [key, value].map(|it| Some(tree.value(it)));
             let references =
                 Some(tree.into_references()).filter(|it| !it.is_empty()).map(Value::List);
-            lines.item(
-                &name,
-                vec![
-                    ("attribute", Some(attribute.clone())),
-                    ("key", key),
-                    ("value", value),
-                    ("refs", references),
-                ],
-            )?;
+            let keys = vec![("key", key), ("value", value), ("refs", references)];
+            lines.item(&name, Some(&attribute), keys)?;
         }
     }
     Ok(())

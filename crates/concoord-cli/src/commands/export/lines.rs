@@ -1,4 +1,5 @@
-//! Writes the lines of an export. `docs/reference/export.md` describes them.
+//! Creates the lines of an export, and passes them to a [`Sink`]. `docs/reference/export.md` describes
+//! the lines.
 
 use std::io::{self, Write};
 
@@ -20,10 +21,10 @@ const FORMAT: i64 = 1;
 const TIME_MS_MAX: u64 = 253_370_764_799_000;
 
 /// The keys of a line. Those without a value are left out.
-pub(super) type Keys = Vec<(&'static str, Option<Value>)>;
+pub(crate) type Keys = Vec<(&'static str, Option<Value>)>;
 
 /// Why an export has stopped.
-pub(super) enum ExportError {
+pub(crate) enum ExportError {
     Read(io::Error),
     Write(io::Error),
 }
@@ -34,20 +35,63 @@ impl From<RestoreError> for ExportError {
     }
 }
 
-pub(super) struct Lines<'a> {
-    to: &'a mut dyn Write,
+/// The type of a line.
+#[derive(Clone, Copy)]
+pub(crate) enum Line<'a> {
+    Start,
+    Object(&'a ObjectName),
+    /// An item of a built-in container, or of the `SortedDict` in this attribute.
+    Item(&'a ObjectName, Option<&'a str>),
+    End,
+}
+
+/// Takes the lines of an export. Any writer takes them as JSON.
+pub(crate) trait Sink {
+    fn take(&mut self, line: Line<'_>, keys: Keys) -> Result<(), ExportError>;
+
+    /// Returns whether more objects of a hosted class must be read, and not only their items.
+    fn wants_objects(&self, _class: &str) -> bool {
+        true
+    }
+
+    /// Announces a `SortedDict` that has records. Returns whether its items must be read.
+    fn begin_mapping(&mut self, _class: &str, _attribute: &str) -> bool {
+        true
+    }
+}
+
+impl<W: Write> Sink for W {
+    fn take(&mut self, line: Line<'_>, keys: Keys) -> Result<(), ExportError> {
+        let (kind, mut all) = match line {
+            Line::Start => ("start", Vec::new()),
+            Line::Object(name) => ("object", keys_of(name)),
+            Line::Item(name, attribute) => {
+                let attribute = ("attribute", attribute.map(Value::from));
+                ("item", keys_of(name).into_iter().chain([attribute]).collect())
+            }
+            Line::End => ("end", Vec::new()),
+        };
+        all.insert(0, ("type", Some(kind.into())));
+        all.extend(keys);
+        let text = printable_json(to_complete_json(as_object(all)));
+        writeln!(self, "{text}").map_err(ExportError::Write)
+    }
+}
+
+pub(crate) struct Lines<'a> {
+    pub(super) to: &'a mut dyn Sink,
     source: &'a SavedObjects,
     /// Selects objects by their names.
     is_wanted: &'a dyn Fn(&str) -> bool,
-    pub(super) class_forms: ClassForms,
+    pub(crate) class_forms: ClassForms,
     progress: ProgressBar,
     objects: u64,
     items: u64,
 }
 
 impl<'a> Lines<'a> {
-    pub(super) fn new(
-        to: &'a mut dyn Write,
+    pub(crate) fn new(
+        to: &'a mut dyn Sink,
         source: &'a SavedObjects,
         is_wanted: &'a dyn Fn(&str) -> bool,
         progress: ProgressBar,
@@ -69,7 +113,7 @@ impl<'a> Lines<'a> {
             ("only", class.map(Value::from)),
             ("signed_by", backup.signer.as_deref().map(Value::from)),
         ];
-        self.write("start", keys)
+        self.write(Line::Start, keys)
     }
 
     pub(super) fn object(&mut self, name: &ObjectName, keys: Keys) -> Result<(), ExportError> {
@@ -77,7 +121,7 @@ impl<'a> Lines<'a> {
             return Ok(());
         }
         self.objects += 1;
-        self.write("object", [keys_of(name), keys].into_iter().flatten().collect())
+        self.write(Line::Object(name), keys)
     }
 
     /// Writes a built-in or embedded object, or an item.
@@ -102,21 +146,29 @@ impl<'a> Lines<'a> {
                 ("encoded", Some(Value::Bytes(value.into()))),
             ],
         };
-        self.item(name, keys)
+        self.item(name, None, keys)
     }
 
-    pub(super) fn item(&mut self, name: &ObjectName, keys: Keys) -> Result<(), ExportError> {
+    pub(super) fn item(
+        &mut self,
+        name: &ObjectName,
+        attribute: Option<&str>,
+        keys: Keys,
+    ) -> Result<(), ExportError> {
         if !(self.is_wanted)(&name.name) {
             return Ok(());
         }
         self.items += 1;
-        self.write("item", [keys_of(name), keys].into_iter().flatten().collect())
+        self.write(Line::Item(name, attribute), keys)
     }
 
     /// Writes the line that shows that the export is complete. Returns the objects and the items.
     pub(super) fn end(mut self) -> Result<(u64, u64), ExportError> {
         let Self { objects, items, .. } = self;
-        self.write("end", vec![("objects", Some(objects.into())), ("items", Some(items.into()))])?;
+        self.write(
+            Line::End,
+            vec![("objects", Some(objects.into())), ("items", Some(items.into()))],
+        )?;
         Ok((objects, items))
     }
 
@@ -125,11 +177,9 @@ impl<'a> Lines<'a> {
         time(self.source.time_ms_of(clock_ms))
     }
 
-    fn write(&mut self, kind: &str, mut keys: Keys) -> Result<(), ExportError> {
-        keys.insert(0, ("type", Some(kind.into())));
+    fn write(&mut self, line: Line<'_>, keys: Keys) -> Result<(), ExportError> {
         self.progress.inc(1);
-        let line = printable_json(to_complete_json(as_object(keys)));
-        writeln!(self.to, "{line}").map_err(ExportError::Write)
+        self.to.take(line, keys)
     }
 }
 
@@ -142,5 +192,5 @@ fn keys_of(ObjectName { class, name }: &ObjectName) -> Keys {
 }
 
 pub(super) fn time(time_ms: u64) -> Value {
-    format!("{:.3}", timestamp(time_ms.min(TIME_MS_MAX))).into()
+    Value::DateTime(format!("{:.3}", timestamp(time_ms.min(TIME_MS_MAX))))
 }

@@ -68,15 +68,27 @@ impl Saved {
         class: Option<&str>,
         lines: &mut Lines<'_>,
     ) -> Result<(), ExportError> {
+        lines.start(&self.source.backup, class)?;
+        match class {
+            Some(class) => self.write_classes(Some(&[class]), lines),
+            None => self.write_classes(None, lines),
+        }
+    }
+
+    /// Writes the objects and items of these classes, or of all classes.
+    pub(crate) fn write_classes(
+        &self,
+        classes: Option<&[&str]>,
+        lines: &mut Lines<'_>,
+    ) -> Result<(), ExportError> {
         let section = |table: &str, kind: u8| -> Records<'_, ExportError> {
             Box::new(self.records(table, kind).map(|record| record.map_err(ExportError::Read)))
         };
-        let is_wanted = |name: &str| class.is_none_or(|class| class == name);
+        let is_wanted = |name: &str| classes.is_none_or(|classes| classes.contains(&name));
         let (backup, all_hosted) = (&self.source.backup, self.objects.code().classes());
         let hosted: Vec<_> =
             all_hosted.iter().map(String::as_str).filter(|it| is_wanted(it)).collect();
-        lines.start(backup, class)?;
-        if class.is_none() || hosted.is_empty() {
+        if classes.is_none_or(|classes| classes.len() > hosted.len()) {
             self.objects.visit(section, is_wanted, |name, part| lines.saved(name, part))?;
         }
         match backup.snapshot.content.dump() {

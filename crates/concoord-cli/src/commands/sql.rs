@@ -1,0 +1,158 @@
+//! `concoord sql`: runs a query on a copy of the objects. `docs/reference/sql.md` has the rules.
+//!
+//! 1. [`origin`] gets the records of the classes that the query [names](names), all from one moment.
+//! 2. [`tables`] reads these records with the reader of `concoord export`. It finds the
+//!    [type](column_types) of each column, and writes the rows into a private folder. It keeps no row
+//!    in memory.
+//! 3. The [engine], DuckDB in a Python process, runs the query on these files.
+//!
+//! `db.sql` runs this command with `--copy-to` for the first two steps.
+
+mod cells;
+mod column_types;
+mod engine;
+mod names;
+mod numbers;
+mod origin;
+mod row_files;
+mod tables;
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+
+use self::engine::{Engine, Format, Task};
+use self::names::Words;
+use self::origin::{Origin, OriginOptions};
+use self::tables::Tables;
+use crate::backup::backup_io::BackupOutput;
+use crate::backup::scratch_store::ScratchFolder;
+use crate::backup::transfer::not_written;
+use crate::exit::{EXIT_CODES, Failure};
+use crate::output::{grouped, say_result, titled};
+use crate::python;
+
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = EXIT_CODES)]
+pub(crate) struct Options {
+    /// The query, such as 'SELECT count(*) FROM Invoice' [default: list the tables]
+    query: Option<String>,
+    /// Print CSV
+    #[arg(long, requires = "query", conflicts_with = "json")]
+    csv: bool,
+    /// In CSV, put no ' before a text that a spreadsheet would run as a formula
+    #[arg(long, requires = "query")]
+    exact_texts: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    /// Write the result to a file, whose name ends with .parquet, .csv or .json
+    #[arg(short, long, value_name = "FILE", requires = "query")]
+    output: Option<PathBuf>,
+    #[command(flatten)]
+    origin: OriginOptions,
+    /// The Python that has DuckDB
+    #[arg(long)]
+    python: Option<PathBuf>,
+    /// Only write the tables for the query on standard input into this folder; for `db.sql`
+    #[arg(long, hide = true, conflicts_with = "query")]
+    copy_to: Option<PathBuf>,
+}
+
+/// Returns the exit code.
+pub(crate) fn run(options: &Options, installed: Option<&Path>) -> Result<u8, Failure> {
+    let format = options.format()?;
+    let origin = Origin::open(&options.origin)?;
+    if let Some(folder) = &options.copy_to {
+        let query = io::read_to_string(io::stdin()).map_err(Failure::failed)?;
+        return copy(origin, &query, folder).map(|()| 0);
+    }
+    let Some(query) = &options.query else { return list(origin, options.json).map(|()| 0) };
+
+    let folder = ScratchFolder::new()?;
+    let result = folder.path().join("result");
+    let task = Task {
+        query,
+        format,
+        exact_texts: options.exact_texts,
+        folder: folder.path(),
+        result: options.output.is_some().then_some(result.as_path()),
+    };
+    let python = python::choose(options.python.as_deref(), installed);
+    let code = Engine::run(&python, &task, |query| copy(origin, query, folder.path()))?;
+    if let (0, Some(output)) = (code, &options.output) {
+        deliver(&result, output).map_err(|error| not_written(output, &error))?;
+    }
+    Ok(code)
+}
+
+impl Options {
+    fn format(&self) -> Result<Format, Failure> {
+        let ending = self.output.as_deref().and_then(Path::extension).unwrap_or_default();
+        let of_ending = match ending.to_ascii_lowercase().to_str() {
+            Some("parquet") => Some(Format::Parquet),
+            Some("csv") => Some(Format::Csv),
+            Some("json") => Some(Format::Json),
+            _ => None,
+        };
+        let of_option =
+            if self.csv { Some(Format::Csv) } else { self.json.then_some(Format::Json) };
+        let format = match (of_option, of_ending) {
+            (Some(asked), Some(named)) if asked != named => {
+                return Err(Failure::usage(
+                    "the name of the file asks for another format: omit --csv and --json",
+                ));
+            }
+            (Some(format), _) | (None, Some(format)) => format,
+            (None, None) if self.output.is_some() => {
+                return Err(Failure::usage(
+                    "-o needs a name that ends with .parquet, .csv or .json, or else --csv or --json",
+                ));
+            }
+            (None, None) => Format::Table,
+        };
+        if self.exact_texts && format != Format::Csv {
+            return Err(Failure::usage("--exact-texts applies only to CSV: add --csv"));
+        }
+        Ok(format)
+    }
+}
+
+/// Writes the tables that a query names into a folder.
+fn copy(origin: Origin<'_>, query: &str, folder: &Path) -> Result<(), Failure> {
+    let words = Words::of(query);
+    let saved = origin.read(&words)?;
+    Tables::of(&saved, &words, Some(folder)).map(drop)
+}
+
+/// Prints all tables with their columns.
+fn list(origin: Origin<'_>, as_json: bool) -> Result<(), Failure> {
+    let saved = origin.read(&Words::All)?;
+    let tables = Tables::of(&saved, &Words::All, None)?;
+    let mut json = Vec::new();
+    let mut rows = Vec::new();
+    for (class, table) in tables.wanted() {
+        // Most programs use few of ConCoord's own classes.
+        if table.rows == 0 && names::is_of_concoord(class) {
+            continue;
+        }
+        let columns = table.columns();
+        let listed: Vec<_> =
+            columns.iter().map(|it| format!("{} {}", it.name, it.r#type)).collect();
+        rows.push(vec![table.name.clone(), grouped(table.rows), listed.join(", ")]);
+        json.push(
+            json!({"name": table.name, "class": class, "rows": table.rows, "columns": columns}),
+        );
+    }
+    say_result(as_json, &json.into(), &titled(&["TABLE", "ROWS", "COLUMNS"], rows.into_iter()));
+    Ok(())
+}
+
+/// Copies a result to its place. An existing file is replaced only by a complete one.
+fn deliver(result: &Path, output: &Path) -> io::Result<()> {
+    let mut output = BackupOutput::open_for_text(output)?;
+    io::copy(&mut File::open(result)?, &mut output)?;
+    output.finish()
+}
