@@ -20,8 +20,8 @@ from zoneinfo import ZoneInfo
 
 import numpy as np
 import pytest
+from depot import Box, Color, Crate, Pair, Parcel, Sealed, Shelf, Size, Stamped
 from support.dev import CONCOORD
-from warehouse import Box, Color, Crate, Pair, Parcel, Sealed, Shelf, Size, Stamped
 
 import concoord
 from concoord.testing import Cluster
