@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import contextlib
 import re
+import shlex
 import subprocess
 import sys
 import textwrap
@@ -110,6 +111,21 @@ def test_examples_of_the_folder_guide_run(folder: Path) -> None:
     for expected in "1\n", "2\n":
         command = [sys.executable, "-B", "-c", opening + reopening]
         assert subprocess.check_output(command, text=True) == expected
+
+
+def test_examples_of_the_guide_to_exploring_run(folder: Path) -> None:
+    page = "docs/guide/explore.md"
+    billing, *examples = blocks(page, "python")
+    (folder / "billing.py").write_text(billing)
+    command = [sys.executable, "-B", "-c", "\n".join(examples)]
+    assert_comments_show(examples, subprocess.check_output(command, text=True))
+    lines = re.findall(r"^\$ concoord (.*)", "".join(blocks(page, "console")), re.MULTILINE)
+    outputs = [subprocess.check_output([*CONCOORD, *shlex.split(it)], text=True) for it in lines]
+    found, sums, _, edited = outputs
+    assert '"adam"' in found
+    assert "3000" in sums
+    assert "2027-02-01  2027-02-02" in edited
+    assert len((folder / "invoices.csv").read_text().splitlines()) == 4
 
 
 def test_versions_in_the_upgrade_guide_replace_each_other(folder: Path) -> None:

@@ -1,11 +1,12 @@
 """Compares searches and references with a simple model that keeps its objects in dicts.
 
-The random calls include undone calls, evictions from the cache, restarts and upgrades.
+The random calls include edits, undone calls, evictions from the cache, restarts and upgrades.
 """
 
 import collections
 import contextlib
 import copy
+import functools
 import itertools
 import os
 import random
@@ -67,6 +68,19 @@ class Model:
         while orphans := [name for name, book in self.books.items() if self.is_orphan(book)]:
             del self.books[orphans[0]]
         return True
+
+    def edit(self, name, changes, expect):
+        """Apply an edit to the model. Return whether the edit succeeds."""
+        book = self.books.get(name)
+        if book is None or fields_of(book, changes).keys() != changes.keys():
+            return False
+        if fields_of(book, expect) != expect:
+            return False
+        edited = copy.deepcopy(book)
+        for path, value in changes.items():
+            *parents, last = path.split(".")
+            functools.reduce(dict.get, parents, edited)[last] = value
+        return self.run([("set", "Book", name, edited)])
 
     def is_orphan(self, book):
         return not all(self.has_parent(book, it) for it in PARENTS)
@@ -146,7 +160,7 @@ def matches(value, wanted):
     return value in wanted.values if isinstance(wanted, AnyOf) else value == wanted
 
 
-def random_step(rng):
+def random_fields(rng, most):
     def value(field):
         choices = [None, *VALUES[field]]
         if field in {"tags", "codes"} and rng.random() < 0.9:
@@ -154,7 +168,21 @@ def random_step(rng):
         is_unset = field in {"tags", "codes"} or (field == "original" and rng.random() < 0.7)
         return None if is_unset else rng.choice(choices)
 
-    fields = {it: value(it) for it in rng.sample(list(VALUES), rng.randrange(1, 6))}
+    return {it: value(it) for it in rng.sample(list(VALUES), rng.randint(1, most))}
+
+
+def random_edit(rng, model):
+    """Return the name of a book, the changes and the expected values."""
+    name = rng.choice([*model.books, rng.choice(BOOKS)])
+    changes = random_fields(rng, 3)
+    if rng.random() < 0.3:
+        changes[rng.choice(["shelf.row", "shelf.box.size"])] = rng.randrange(100)
+    present = fields_of(model.books.get(name, {}), ["title", "year"])
+    return name, changes, rng.choice([{}, present, {"room": "hall"}])
+
+
+def random_step(rng):
+    fields = random_fields(rng, 5)
     if rng.random() < 0.4:
         fields["shelf"] = rng.choice(SHELVES)
     weighted = [
@@ -200,6 +228,13 @@ class Replica:
         outcomes = self.worker.apply(call, index=index, clock_ms=index)
         (outcome,) = (it for it in outcomes if not isinstance(it, Emitted))
         return None if isinstance(outcome, Raised) else outcome
+
+    def edit(self, name, changes, expect, index):
+        """Edit a book. Return whether the edit succeeds."""
+        book = CallInfo(of="lending.Book", name=name)
+        call = "__concoordedit__", (), {"changes": changes, "expect": expect}, book
+        (outcome,) = self.worker.apply(call, index=index, clock_ms=index)
+        return not isinstance(outcome, Raised)
 
     def pages(self, search, of="lending.Book"):
         """Run a search in pages of random sizes, and return all their results together."""
@@ -298,11 +333,16 @@ def check_search_of_class(rng, replica, model):
 
 def run(seed, replicas):
     rng, model, filtered_rows = random.Random(seed), Model(), 0
-    rows_of_classes = 0
-    for index in range(1, 200):
+    rows_of_classes, edits = 0, collections.Counter()
+    for index in range(2, 400, 2):
         steps = [random_step(rng) for _ in range(rng.randint(1, 3))]
         seen = (model.seen, len(model.seen)) if model.run(steps) else None
         assert [it.run(steps, index) for it in replicas] == [seen] * 2, steps
+        if rng.random() < 0.5:
+            edit = random_edit(rng, model)
+            succeeds = model.edit(*edit)
+            assert [it.edit(*edit, index + 1) for it in replicas] == [succeeds] * 2, edit
+            edits[succeeds] += 1
         if rng.random() < 0.1:
             assert replicas[0].checkpoint() == replicas[1].checkpoint()
             for each in replicas if rng.random() < 0.2 else ():
@@ -311,8 +351,9 @@ def run(seed, replicas):
         rows_of_classes += check_search_of_class(rng, rng.choice(replicas), model)
     assert filtered_rows > 0
     assert rows_of_classes > 0
+    assert edits.keys() == {True, False}
     everything = [("Book", it) for it in BOOKS] + [("Author", it) for it in AUTHORS]
-    assert replicas[0].run([("remove", *it) for it in everything], 200)
+    assert replicas[0].run([("remove", *it) for it in everything], 400)
     left = [key for of, key in replicas[0].checkpoint() if of == "lending.Book"]
     assert set(left) <= {b"h"}, "nothing is left of removed objects"
 
