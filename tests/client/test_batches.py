@@ -107,15 +107,24 @@ def test_each_creation_and_removal_has_a_result(db):
     assert batch.results == [True, False, 1, True, False, True]
 
 
-def test_block_that_raises_keeps_the_sent_calls_and_drops_the_others(db):
+@pytest.mark.parametrize("error", [KeyError, SystemExit])
+def test_block_that_raises_keeps_the_sent_calls_and_drops_the_others(db, error):
     shelf = db.get(Shelf, next(NAMES))
-    with pytest.raises(KeyError), db.batch() as batch:  # noqa: PT012
+    with pytest.raises(error), db.batch() as batch:  # noqa: PT012
         shelf.put("bad")
         for number in range(2 * PIECE_CALLS_MAX + 5):
             shelf.put(number)
-        raise KeyError
+        raise error
     assert len(batch.results) == 2 * PIECE_CALLS_MAX
     assert shelf.items == list(range(2 * PIECE_CALLS_MAX - 1))
+
+
+def test_query_sees_the_earlier_calls(session):
+    name = next(NAMES)
+    with session.batch():
+        session.get(Shelf, name).put(7)
+        found = session.sql("SELECT count(*) FROM Shelf WHERE object_name = ?", params=[name])
+    assert found.fetchall() == [(1,)]
 
 
 def test_arguments_are_copied_at_the_call(db):

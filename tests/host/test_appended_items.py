@@ -76,4 +76,6 @@ def test_next_number_lasts_through_a_restart_and_a_migration():
 
 def test_cluster_of_version_4_lacks_the_method():
     with WorkerProcess("members.Diary", version=4) as worker:
-        assert type(worker.call("append", "x").error) is AttributeError
+        error = worker.call("append", "x").error
+    assert type(error) is AttributeError
+    assert str(error) == "'SortedDict' object has no attribute 'append'"

@@ -7,6 +7,7 @@ import copy
 import dataclasses
 import datetime
 import decimal
+import functools
 import logging
 import random
 import types
@@ -79,6 +80,15 @@ class Opaque:
 
     def __setstate__(self, state: dict[str, int]) -> None:
         vars(self).update(state)
+
+
+@dataclasses.dataclass
+class Doubling:
+    cents: int
+
+    @functools.cached_property
+    def double(self) -> int:
+        return 2 * self.cents
 
 
 class Box:
@@ -202,10 +212,20 @@ def test_frozen_value_is_replaced_by_changed_copy(db: LocalObjects, source: str)
     "source",
     ["Model()", "Validated(1)", "Guarded(1)", "Opaque(1)", "types.SimpleNamespace(cents=1)"],
 )
-def test_other_value_changes_in_place_without_its_setter(db: LocalObjects, source: str) -> None:
+def test_mutable_value_is_copied_too_without_its_setter(db: LocalObjects, source: str) -> None:
     box = box_with(db, source)
     concoord.edit(box, {"data.cents": 5})
-    assert box.ask("self.alias.cents") == 5
+    assert box.ask("self.data.cents, self.alias.cents") == (5, 1)
+
+
+def test_cached_property_is_no_stored_value(db: LocalObjects) -> None:
+    """A read fills the cache on only one replica, so the cache must not affect an edit."""
+    box = box_with(db, "Doubling(1)")
+    assert box.ask("self.data.double") == 2
+    with pytest.raises(LookupError):
+        concoord.edit(box, {"data.double": 5})
+    with pytest.raises(ConflictError, match=r"is Doubling\(cents=1\), but"):
+        concoord.edit(box, {"alias": None}, expect={"data": None})
 
 
 def test_dicts_keep_their_keys_and_order(db: LocalObjects) -> None:
@@ -229,6 +249,7 @@ def test_edit_leaves_values_of_the_code_unchanged(db: LocalObjects) -> None:
     settings = db.get(Settings, "a", owner="ada")
     concoord.edit(settings, {"limits.daily.cents": 5})
     assert settings.limits == {"daily": {"cents": 5}}
+    concoord.edit(box_with(db, "dict(DEFAULT_LIMITS)"), {"data.daily.cents": 5})
     assert DEFAULT_LIMITS == {"daily": {"cents": 100}}
     for source, path in [
         ("Box", "data.shared"),
@@ -258,7 +279,7 @@ def test_undo_finds_value_that_was_copied_for_later_method(db: LocalObjects) -> 
     with pytest.raises(ZeroDivisionError), db.transaction():  # noqa: PT012
         concoord.edit(box, {"data.cents": 2})
         box.run("self.data.cents = 3; 1 / 0")
-    assert box.ask("self.data.cents, self.data is self.alias") == (1, True)
+    assert box.ask("self.data.cents, self.alias.cents") == (1, 1)
 
 
 def test_object_that_cannot_be_pickled_is_edited_and_undone(db: LocalObjects) -> None:

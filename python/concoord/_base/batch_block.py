@@ -129,7 +129,8 @@ class BatchBlock(Block):
         self._wait(open_pieces=0)
         self._check_not_stopped()
 
-    async def _catch_up_awaited(self) -> None:
+    async def catch_up_awaited(self) -> None:
+        """Do what `catch_up` does, and let other tasks run while it waits."""
         self._check_owner()
         await self._await_open_pieces()
         self._send_piece()
@@ -176,8 +177,8 @@ class BatchBlock(Block):
                 "a batch must end in the thread, task and process that began it. Its last calls "
                 "were not sent, and calls that were made elsewhere have run alone"
             )
-        # Ctrl-C and the cancellation of a task are no `Exception`, and must not wait.
-        return is_own_context and (kind is None or issubclass(kind, Exception))
+        # Only Ctrl-C and the cancellation of a task must not wait.
+        return is_own_context and (kind is None or issubclass(kind, (Exception, SystemExit)))
 
     def _is_full(self) -> bool:
         return len(self._unsent) >= PIECE_CALLS_MAX or self._unsent_bytes >= PIECE_BYTES_MAX

@@ -8,7 +8,8 @@ value that other objects or the code may share, such as a class, a function, a m
 an enum or a logger. Neither can a path pass through a reference, a lock or a `SortedDict`.
 
 Values are read through the methods of built-in classes. No property, `__getattr__`, `__getitem__`
-or `__missing__` of a user runs, and an attribute of a class is not found.
+or `__missing__` of a user runs, and an attribute of a class is not found. Neither is the value of a
+`cached_property`, since a read may have stored that value on only one replica.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from __future__ import annotations
 import collections
 import copyreg
 import enum
+import functools
 import re
 import types
 from typing import Any
@@ -115,6 +117,10 @@ class Storage:
             *(slots[it] for it in PYDANTIC_DICTS if it in slots),
         ]
         """The descriptor of each dict of attributes, such as `__dict__`."""
+        self.cached = {
+            name for name, it in members.items() if issubclass(type(it), functools.cached_property)
+        }
+        """The names of the cached properties."""
         fields = members.get("_fields") if issubclass(cls, tuple) else None
         self.positions = {it: at for at, it in enumerate(fields)} if type(fields) is tuple else {}
         """The position of each field of a named tuple."""
@@ -134,6 +140,8 @@ class Storage:
 
     def dict_with(self, value: Any, name: str) -> dict[str, Any] | None:
         """Return the dict of attributes, such as `__dict__`, in which an instance has a name."""
+        if name in self.cached:
+            return None
         for descriptor in self.dicts:
             attributes = _content(descriptor, value)
             if issubclass(type(attributes), dict) and dict.__contains__(attributes, name):
@@ -148,7 +156,8 @@ class Storage:
             attributes = _content(descriptor, value)
             if issubclass(type(attributes), dict):
                 names += [name for name in dict.keys(attributes) if type(name) is str]
-        return [name for name in dict.fromkeys(names) if not name.startswith("__")]
+        unique = dict.fromkeys(names)
+        return [name for name in unique if not name.startswith("__") and name not in self.cached]
 
 
 _storages: dict[int, Storage] = {}

@@ -66,7 +66,7 @@ def remove(  # type: ignore[overload-overlap]
 @overload
 def remove(proxy: object, *, erase: bool = False, wait: bool = False) -> bool: ...
 def remove(
-    proxy: object, *, erase: bool = False, wait: bool = False
+    proxy: object, *, erase: bool = False, wait: bool | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
     """Remove the object of a proxy, and return whether it existed. For asyncio, `await` it.
 
@@ -85,5 +85,5 @@ def remove(
         return proxy._concoord_remove_with(erase=erase, wait=wait)  # noqa: SLF001 - private to users, not to this package
     from concoord._client import remote_existence
 
-    removed = remote_existence.remove(proxy, erase=erase, wait=wait)
+    removed = remote_existence.remove(proxy, erase=erase, wait=bool(wait))
     return cast("bool | Coroutine[Any, Any, bool]", removed)

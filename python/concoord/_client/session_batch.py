@@ -61,7 +61,7 @@ class Batch(BatchBlock):
 
         if method not in SEARCHES:
             return await self.join(callee, method, args, kwargs)
-        await self._catch_up_awaited()
+        await self.catch_up_awaited()
         with outside_of_block():
             return await call(callee, method, args, kwargs)
 

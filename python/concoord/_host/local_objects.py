@@ -577,7 +577,7 @@ class _Proxy(InProcess):
     def _concoord_remove(self) -> bool:
         return cast("bool", self._call(REMOVE))
 
-    def _concoord_remove_with(self, *, erase: bool, wait: bool) -> bool:
+    def _concoord_remove_with(self, *, erase: bool, wait: bool | None) -> bool:
         existed = cast("bool", self._call(ERASE if erase else REMOVE))
         if erase:
             self._objects._published.pop(self._key, None)  # noqa: SLF001 - the class is in this module

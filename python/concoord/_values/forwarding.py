@@ -99,7 +99,7 @@ def with_usual_signature(get: F) -> F:
     constructor. It still finds each parameter whose default is `NOT_GIVEN` among its keywords.
     """
     signature = inspect.signature(get)
-    parameters = list(signature.parameters.values())
+    parameters = [it for it in signature.parameters.values() if it.kind is not it.VAR_POSITIONAL]
     for position, parameter in enumerate(parameters):
         if parameter.default is NOT_GIVEN:
             default = "" if parameter.name == "name" else parameter.empty

@@ -30,9 +30,9 @@ class InProcess(Forwarding, abc.ABC):
     def _concoord_remove(self) -> bool:
         """Remove the object, and return whether it existed."""
 
-    def _concoord_remove_with(self, *, erase: bool, wait: bool) -> bool:
+    def _concoord_remove_with(self, *, erase: bool, wait: bool | None) -> bool:
         """Do the work of `concoord.remove`. A method can use neither of its options."""
-        if wait and not rules.current.explains_waiting_removal:
+        if wait is not None and not rules.current.explains_waiting_removal:
             raise TypeError("remove() got an unexpected keyword argument 'wait'")
         if wait:
             raise RuntimeError("a method can't wait for a cascade, which runs after it: omit wait")

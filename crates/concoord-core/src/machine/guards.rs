@@ -23,6 +23,7 @@ pub(super) fn check(state: &State, objects: &Objects, call: &Call) -> Result<(),
     }
     let class = state.catalog.find(&call.object.class, objects.classes(), state.view.version);
     let is_method = Operation::of(&call.method)
+        .filter(|it| *it != Operation::HasCascade || !version1::lacks(state, *it))
         .is_none_or(|it| matches!(it, Operation::Create | Operation::Edit));
     // An unknown class has its own error.
     if is_method && class.is_none_or(FoundClass::is_hosted) {

@@ -7,6 +7,8 @@ import weakref
 from typing import TYPE_CHECKING
 
 from concoord._base.argument_types import check_type
+from concoord._base.batch_block import BatchBlock
+from concoord._base.block import open_block
 from concoord._client.sql.copies import Copier, PrivateFolder
 from concoord._client.sql.installation import require_duckdb
 
@@ -18,6 +20,8 @@ if TYPE_CHECKING:
 
 def query_in_thread(client: Client, query: str, params: object) -> DuckDBPyRelation:
     """Copy the tables of a query, and return its relation."""
+    if isinstance(block := open_block(), BatchBlock):
+        block.catch_up()
     return _relation(Copier(client), query, params)
 
 
@@ -25,6 +29,8 @@ async def query_in_task(client: Client, query: str, params: object) -> DuckDBPyR
     """Like `query_in_thread`, but also run the query, and do all that outside of the event loop."""
     import asyncio
 
+    if isinstance(block := open_block(), BatchBlock):
+        await block.catch_up_awaited()
     copier = Copier(client)
 
     def run() -> DuckDBPyRelation:

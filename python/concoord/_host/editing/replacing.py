@@ -1,25 +1,20 @@
 """Replaces the value at a path in a hosted object, and puts the old value back for an undo.
 
-The *holders* of a path are the object and each value that the path passes through. The last holder
-is usually changed in place, so that other references to that holder see the change. Two kinds of
-holders are replaced by a changed copy instead:
-
-- A frozen holder, such as a named tuple. The same instance may be the key of a dict.
-- A holder that the code shares, as after `self.limits = DEFAULT_LIMITS`, and each holder below it.
+The *holders* of a path are the object and each value that the path passes through. Only the object
+is changed in place. Each other holder is replaced by a changed copy, because that holder may be
+frozen, or may be shared with the code and other objects, as after `self.limits = DEFAULT_LIMITS`.
 
 No setter, validator or constructor of a user runs.
 """
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._base.paths import MISSING, PYDANTIC_DICTS, storage_of
 from concoord._host.state.layouts import BASES
 from concoord._host.state.model_state import FIELDS_SET, slots_of
 from concoord._host.state.undo import copy_state
-from concoord.standin import Record
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -31,43 +26,37 @@ _ATTRS_HASH = "_attrs_cached_hash"
 
 
 class Replaced(NamedTuple):
-    """What an undo needs to know about one replaced value."""
+    """What an undo needs to know about one replaced attribute of the object."""
 
-    steps: Sequence[Step]
-    """The steps from the object to the value."""
+    step: Step
     old_value: Any
     was_unset: bool
-    """Whether the value is a field of a pydantic model that had its default."""
+    """Whether the attribute is a field of a pydantic model that had its default."""
 
 
 def replace(instance: Any, path: Path, value: Any) -> Replaced:
     """Store a value at a path, which must exist."""
-    steps = path.steps
-    holders = _holders(instance, steps)
+    holders = _holders(instance, path.steps)
     if holders is None:
         raise LookupError(f"another change of this edit has removed the path {path.text!r}")
-    at = len(steps) - 1
-    own_count = _count_own(holders) if at else 1
-    while at > 0 and (at >= own_count or _is_frozen(holders[at])):
-        value = _changed_copy(holders[at], steps[at], value)
-        at -= 1
-    holder = holders[at]
-    old_value = storage_of(type(holder)).read(holder, steps[at])
-    _write(holder, steps[at], value)
-    return Replaced(steps[: at + 1], old_value, _mark_as_set(holder, steps[at].name))
+    first, *inner_steps = path.steps
+    for holder, step in reversed(list(zip(holders[1:], inner_steps, strict=True))):
+        value = _changed_copy(holder, step, value)
+    old_value = storage_of(type(instance)).read(instance, first)
+    _write(instance, first, value)
+    return Replaced(first, old_value, _mark_as_set(instance, first.name))
 
 
 def put_back(instance: Any, replaced: list[Replaced]) -> None:
     """Undo replacements, the last one first."""
-    for steps, old_value, was_unset in reversed(replaced):
-        # Follow the steps again. The undo of a later call may have replaced the holders by copies
-        # from a pickle, and such a copy lacks what its `__getstate__` leaves out.
-        holders = _holders(instance, steps)
-        if holders is None:
+    for step, old_value, was_unset in reversed(replaced):
+        # The undo of a later call may have restored the object from a pickle, which lacks the
+        # attributes that `__getstate__` leaves out.
+        if storage_of(type(instance)).read(instance, step) is MISSING:
             continue
-        _write(holders[-1], steps[-1], old_value)
+        _write(instance, step, old_value)
         if was_unset:
-            _fields_set(holders[-1]).discard(steps[-1].name)
+            _fields_set(instance).discard(step.name)
 
 
 def _holders(instance: Any, steps: Sequence[Step]) -> list[Any] | None:
@@ -81,31 +70,6 @@ def _holders(instance: Any, steps: Sequence[Step]) -> list[Any] | None:
         holders.append(value)
         value = storage.read(value, step)
     return None if value is MISSING else holders
-
-
-def _count_own(holders: list[Any]) -> int:
-    """Return how many holders come before the first one that the code shares.
-
-    This looks at the attributes of the hosted class and its bases, and at their modules' globals.
-    """
-    shared: set[int] = set()
-    for cls in type(holders[0]).__mro__[:-1]:
-        shared.update(map(id, vars(cls).values()))
-        shared.update(map(id, getattr(sys.modules.get(cls.__module__), "__dict__", {}).values()))
-    return next((at for at, it in enumerate(holders) if at and id(it) in shared), len(holders))
-
-
-def _is_frozen(holder: Any) -> bool:
-    cls: Any = type(holder)
-    if cls is dict:
-        return False
-    if cls is Record:
-        return bool(holder.__concoord_origin__.hashable)
-    if FIELDS_SET in slots_of(cls):
-        return bool(cls.model_config.get("frozen"))
-    is_frozen_dataclass = getattr(getattr(cls, "__dataclass_params__", None), "frozen", False)
-    is_frozen_by_attrs = getattr(cls.__setattr__, "__name__", "") == "_frozen_setattrs"
-    return issubclass(cls, (tuple, frozenset)) or is_frozen_dataclass or is_frozen_by_attrs
 
 
 def _changed_copy(holder: Any, step: Step, value: Any) -> Any:

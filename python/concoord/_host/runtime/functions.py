@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections.abc
 import functools
 import gc
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 
 from concoord._base import rules
 from concoord._base.facets import MISSING, OPERATORS, Kind, declared, has_operator, kind_of
@@ -102,6 +102,8 @@ def _atomic_function(method: Callable[..., Any], *, is_implied: bool) -> Callabl
         # Outside of a replicated state there is nothing to undo.
         if scope.running is None and not determinism.is_version_1():
             return method(*args, **kwargs)
+        if is_implied and not rules.current.has_atomic_classes:
+            return method(*args, **kwargs)
         # A hook that saves or loads the object may call its methods. That is no part of any call.
         if is_implied and (scope.current is not scope.running or determinism.is_apart()):
             return method(*args, **kwargs)
@@ -125,7 +127,9 @@ def without_atomic(function: Any) -> Any:
 
 
 @forwarding.with_usual_signature
-def get(cls: type[T] = NOT_GIVEN, name: ObjectName = NOT_GIVEN, /, **arguments: Any) -> T:
+def get(
+    cls: type[T] = NOT_GIVEN, name: ObjectName = NOT_GIVEN, /, *extra: NoReturn, **arguments: Any
+) -> T:
     """Return another hosted object, whose methods then run as part of the current call.
 
     An atomic method may call any method of it, and a read-only method only read-only ones.
@@ -133,6 +137,10 @@ def get(cls: type[T] = NOT_GIVEN, name: ObjectName = NOT_GIVEN, /, **arguments: 
     further arguments, it is created now unless it exists. The keyword `name` is one of them if it
     follows a positional name.
     """
+    # These errors are those of Python for `get(cls, name="", **arguments)`, as logged calls expect.
+    if extra:
+        given = 2 + len(extra)
+        raise TypeError(f"get() takes from 1 to 2 positional arguments but {given} were given")
     if cls is NOT_GIVEN:
         if "cls" not in arguments:
             raise TypeError("get() missing 1 required positional argument: 'cls'")

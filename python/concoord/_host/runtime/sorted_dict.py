@@ -12,7 +12,7 @@ import operator
 import reprlib
 import sys
 from collections.abc import ItemsView, KeysView, MutableMapping, ValuesView
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, final, overload
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast, final, overload
 
 from concoord._base import rules
 from concoord._base.search import check_limit
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 K = TypeVar("K")
 V = TypeVar("V")
+F = TypeVar("F", bound="Callable[..., Any]")
 
 Span = tuple[bytes, bytes, bool]
 """A range of sort keys: its start, its exclusive stop, and whether it is read in reverse."""
@@ -52,6 +53,19 @@ MOVED = -1
 """Replaces the number of a `SortedDict` after a migration has moved its items to another one."""
 
 _created: list[SortedDict[Any, Any]] | None = None
+
+
+def _from_version_5(append: F) -> F:
+    """Hide the method `append` from the logged calls of earlier cluster versions, which lack it."""
+
+    class Hidden:
+        def __get__(self, mapping: object, cls: type) -> Any:
+            if rules.current.appends_items or is_loading():
+                return append.__get__(mapping, cls)
+            owner = "type object {!r}" if mapping is None else "{!r} object"
+            raise AttributeError(f"{owner.format(cls.__name__)} has no attribute 'append'")
+
+    return cast("F", Hidden())
 
 
 @final
@@ -212,13 +226,12 @@ class SortedDict(MutableMapping[K, V]):
         count = len(self) if limit is None else min(limit, len(self))
         return items_of(self).delete_range(view._start, view._stop, count)
 
+    @_from_version_5
     def append(self: SortedDict[int, V], value: V, /) -> int:
         """Add a value under a new number, which is greater than all keys. Return that number.
 
         The numbers begin at 0. No number is returned twice, even if its item was deleted.
         """
-        if not rules.current.appends_items and not is_loading():
-            raise AttributeError("SortedDict.append needs cluster version 5")
         items = items_of(self)
         key = items.next_key()
         # Usually the last key is from the previous `append`, and no item has to be read.

@@ -21,6 +21,7 @@ import types
 import uuid
 from typing import TYPE_CHECKING, Any
 
+from concoord._base.paths import storage_of
 from concoord._host.runtime.sorted_dict import SortedDict, pairs_at
 from concoord._values.lazy_dicts import LAZY_DICTS
 
@@ -119,7 +120,7 @@ class _Tree:
             return _cut(piece[0])
         if (text := _scalar(value)) is not None:
             return text
-        parts, texts = Parts(value, self.slots), []
+        parts, texts = Parts(value, self.slots, is_stable=self._is_stable), []
         count = BRIEF_ITEMS if levels else 0
         # The order of a set may differ between replicas, so a stable text has all items or none.
         is_sorted = self._is_stable and issubclass(type(value), (set, frozenset))
@@ -146,9 +147,17 @@ class Parts:
     """The attributes of a value, followed by its items."""
 
     def __init__(
-        self, value: Any, slots: dict[int, list[Any]], added: dict[str, Any] | None = None
+        self,
+        value: Any,
+        slots: dict[int, list[Any]],
+        added: dict[str, Any] | None = None,
+        *,
+        is_stable: bool = False,
     ) -> None:
-        """`slots` is a cache, by the ids of classes. `added` are further attributes."""
+        """`slots` is a cache, by the ids of classes. `added` are further attributes.
+
+        With `is_stable`, the attributes are sorted, and cached properties are left out.
+        """
         cls = type(value)
         self._value = value
         self._base: Any = next(
@@ -157,6 +166,11 @@ class Parts:
         if id(cls) not in slots:
             slots[id(cls)] = [] if cls is SortedDict else list(_slots(cls))
         self._attributes = [*_attributes(value, slots[id(cls)]), added or {}]
+        if is_stable:
+            pairs = [it for each in self._attributes for it in dict.items(each)]
+            cached = storage_of(cls).cached
+            stored = {name: it for name, it in pairs if type(name) is str and name not in cached}
+            self._attributes = [{name: stored[name] for name in sorted(stored)}]
         self._items = 0 if self._base is None else self._base.__len__(value)
         fields = _class_attribute(cls, "_fields") if self._base is tuple else None
         if type(fields) is tuple and len(fields) == self._items:
