@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any
 
 import duckdb
 import pytest
-import stockroom
-from stockroom import Customer, Order, Shelf, Wallet
+import queried
+from queried import Customer, Order, Shelf, Wallet
 from support.dev import CONCOORD
 from support.waiting import until
 
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 TEXTS = ["=1+1", "+1", "-1", "@A1", "\t=1", " =1", "a=1", 'say "hi", twice\n', "\x1b[2J", ""]
 TOTAL = 'SELECT sum(cents) FROM "Order"'
-CLASSES = [Shelf, Customer, Order, stockroom.Customer_notes, stockroom.Counter]
+CLASSES = [Shelf, Customer, Order, queried.Customer_notes, queried.Counter]
 
 
 @pytest.fixture(scope="module")
@@ -49,9 +49,9 @@ def address() -> Iterator[str]:
         db.get(Customer, "ada").note(7, "tea")
         db.get(Order, 1).place("ada", 1200)
         db.get(Order, 2).place("ada", 500)
-        db.get(stockroom.Counter, "own").touch()
+        db.get(queried.Counter, "own").touch()
         proxy.Counter(session=db, name="built in").set(5)
-        proxy.Map(session=db, name="sizes").put("a", stockroom.Box(stockroom.Size.LARGE, None))
+        proxy.Map(session=db, name="sizes").put("a", queried.Box(queried.Size.LARGE, None))
         yield cluster.address
 
 
@@ -291,7 +291,7 @@ def test_command_lists_the_tables(address: str) -> None:
         "Counter Counter_2 Customer Customer_box_right Customer_notes Customer_notes_2 "
         "Customer_unused Map Map_items Order Shelf"
     )
-    assert (tables["Order"]["class"], tables["Order"]["rows"]) == ("stockroom.Order", 2)
+    assert (tables["Order"]["class"], tables["Order"]["rows"]) == ("queried.Order", 2)
     assert tables["Order"]["columns"][2] == {"name": "cents", "type": "BIGINT"}
     assert "2  object_name VARCHAR, customer VARCHAR, cents BIGINT\n" in command("-b", address)
 

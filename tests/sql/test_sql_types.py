@@ -20,7 +20,7 @@ from zoneinfo import ZoneInfo
 
 import numpy as np
 import pytest
-from stockroom import Box, Color, Crate, Pair, Parcel, Sealed, Shelf, Size, Stamped
+from queried import Box, Color, Crate, Pair, Parcel, Sealed, Shelf, Size, Stamped
 from support.dev import CONCOORD
 
 import concoord
