@@ -10,7 +10,9 @@ import json
 import os
 import random
 import subprocess
+import sys
 import threading
+import types
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -335,6 +337,17 @@ def test_watch_that_is_dropped_in_a_block_ends(session) -> None:
     changes = counter.watch()
     transact(session, changes.close)
     assert counter._client.call("__concoorddescribe__")["watchers"] == 0
+
+
+def test_watch_of_a_map_ends_in_the_middle_of_an_import(session, monkeypatch) -> None:
+    items = Map(session=session, name="dropped")
+    changes = items.watch()
+    # The garbage collector may end a watch while this module has none of its functions yet.
+    name = "concoord._values.map_keys"
+    with monkeypatch.context() as patch:
+        patch.setitem(sys.modules, name, types.ModuleType(name))
+        changes.close()
+    assert items._client.call("__concoorddescribe__")["watchers"] == 0
 
 
 def test_close_of_a_held_lock_raises_in_a_block(session) -> None:

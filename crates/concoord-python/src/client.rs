@@ -618,8 +618,12 @@ impl Client {
         method: &Bound<'_, PyString>,
         given: Arguments<'py>,
     ) -> PyResult<Arguments<'py>> {
+        // The call that ends a watch has the argument `False`, and must import nothing: the garbage
+        // collector may make that call while the module below is only half imported.
         let is_plain = |key: Bound<'_, PyAny>| {
-            key.is_exact_instance_of::<PyString>() || key.is_exact_instance_of::<PyInt>()
+            key.is_exact_instance_of::<PyString>()
+                || key.is_exact_instance_of::<PyInt>()
+                || key.is_exact_instance_of::<PyBool>()
         };
         let has_no_instance =
             given.args.iter().next().map_or_else(|| given.kwargs.is_none(), is_plain);
