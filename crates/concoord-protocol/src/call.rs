@@ -221,7 +221,8 @@ pub struct Call {
     /// The client has received the replies to all its calls with a lower sequence number, except
     /// for parked calls. The replicas delete their stored copies of these replies.
     pub acked: u64,
-    /// Parked calls whose replies the client has received. The replicas delete these replies.
+    /// Parked calls whose replies the client has received. The replicas delete these replies. The
+    /// last number may instead name the call's [predecessor](Call::predecessor).
     pub received: Vec<u64>,
     /// The client's number of the thread or task that makes the call.
     pub thread: u64,
@@ -238,7 +239,29 @@ pub struct Call {
     pub idempotency_key: Option<IdempotencyKey>,
 }
 
+/// In [`Call::received`], this bit marks the number of the predecessor. No sequence number is that
+/// large, so cluster versions before 5 ignore a marked number.
+const PREDECESSOR_BIT: u64 = 1 << 63;
+
 impl Call {
+    /// Returns the sequence number of the call that this call must not overtake, or 0 for the first
+    /// such call of a session. Only the calls of a batch have a predecessor.
+    #[must_use]
+    pub fn predecessor(&self) -> Option<u64> {
+        self.received.last()?.checked_sub(PREDECESSOR_BIT)
+    }
+
+    /// Sets the [predecessor](Self::predecessor), which takes one place in `received`. Replicas of
+    /// all releases log a call whose `received` is not empty, even if the call only reads.
+    pub fn set_predecessor(&mut self, sequence: u64) {
+        self.received.push(PREDECESSOR_BIT | sequence);
+    }
+
+    /// Returns the parked calls that this call acknowledges.
+    pub fn received_replies(&self) -> impl Iterator<Item = u64> {
+        self.received.iter().copied().filter(|number| *number < PREDECESSOR_BIT)
+    }
+
     /// Returns the id of the call.
     #[must_use]
     pub const fn id(&self) -> CallId {

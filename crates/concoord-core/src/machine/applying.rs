@@ -23,6 +23,8 @@ pub(crate) enum Effect {
     Opened(ReplicaId, ConnectionId, Result<SessionId, Refusal>),
     Replied(CallId, Outcome),
     Parked(CallId),
+    /// This copy of the call came before its predecessor, and has not run.
+    Early(CallId),
     Ended(SessionId, Ending),
     /// The worker must run this step. The steps of one entry are sent together.
     Host(HostedCall),

@@ -61,6 +61,11 @@ pub(super) fn apply(
         Admission::Reply(outcome) => at.emit(Effect::Replied(call.id(), outcome)),
         Admission::Running => {}
         Admission::Parked => at.emit(Effect::Parked(call.id())),
+        Admission::Run
+            if at.state.keeps_order_of_batches() && at.state.sessions.is_early(&call) =>
+        {
+            at.emit(Effect::Early(call.id()));
+        }
         Admission::Run => run(at, objects, steps, call, lack),
     }
 }

@@ -26,6 +26,13 @@
 //!    session timeout. This is an entry as well ([`Sessions::close`]). Calls of an ended session
 //!    never run.
 //!
+//! # The order of a batch
+//!
+//! Calls may enter the log in any order, for example if a forwarded message is lost. So each call of
+//! a batch names its [predecessor](Call::predecessor). A call that would overtake its predecessor
+//! is [early](Sessions::is_early): it does not run and gets no record, and its client sends it
+//! again.
+//!
 //! # Invariants
 //!
 //! - Duplicates are detected when entries are applied, not when calls are proposed. So all replicas
@@ -280,6 +287,22 @@ impl Sessions {
                 Admission::Reply(Outcome::Refused(Refusal::TooManyCalls))
             }
             None => Admission::Run,
+        }
+    }
+
+    /// Whether a new call must not run yet, because an earlier call of its batch may still run.
+    pub(crate) fn is_early(&self, call: &Call) -> bool {
+        let Some(predecessor) = call.predecessor() else { return false };
+        let Some(session) = self.open.get(&call.session) else { return false };
+        if predecessor < session.acked {
+            // No call below `acked` can begin any more.
+            return false;
+        }
+        match session.calls.get(&predecessor) {
+            // A call can be cancelled before its own predecessor has run, so that record proves
+            // nothing. Workers never end a call in this way, so all replicas agree.
+            None | Some(CallState::Done(Outcome::Refused(Refusal::Cancelled))) => true,
+            Some(_) => false,
         }
     }
 
@@ -614,6 +637,19 @@ mod tests {
             assert_eq!(sessions.admit(&call(id, sequence, 1), SESSION_CALLS_MAX), Admission::Run);
             sessions.store_outcome(id, sequence, &returned(0));
         }
+    }
+
+    #[test]
+    fn call_after_a_cancelled_predecessor_is_early_until_that_is_acknowledged() {
+        let mut sessions = Sessions::default();
+        let id = sessions.open(0, Origin::default()).unwrap();
+        let mut third = call(id, 3, 1);
+        third.set_predecessor(2);
+        assert!(sessions.is_early(&third));
+        sessions.cancel_if_new(id, 2, SESSION_CALLS_MAX);
+        assert!(sessions.is_early(&third), "the first call may still run");
+        sessions.acknowledge(id, 3, &[]);
+        assert!(!sessions.is_early(&third));
     }
 
     #[test]

@@ -233,6 +233,11 @@ impl State {
         self.view.version >= Version::V5
     }
 
+    /// Whether the cluster version keeps a call from overtaking its predecessor.
+    pub(crate) fn keeps_order_of_batches(&self) -> bool {
+        self.view.version >= Version::V5
+    }
+
     /// Returns how far the number of a call may be above the first unacknowledged one of its session.
     pub(crate) fn window(&self) -> u64 {
         if self.has_containment() { SESSION_WINDOW } else { SESSION_CALLS_MAX }

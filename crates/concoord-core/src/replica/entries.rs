@@ -305,6 +305,7 @@ impl EntryEffects<'_> {
             effect @ (Effect::Opened(..)
             | Effect::Replied(..)
             | Effect::Parked(..)
+            | Effect::Early(..)
             | Effect::Ended(..)) => self.requests.effect(effect, self.me, self.now, self.actions),
         }
     }

@@ -628,6 +628,11 @@ impl Requests {
             }
             Effect::Replied(call, outcome) => self.reply(call, outcome, actions),
             Effect::Parked(call) => self.park(call, actions),
+            Effect::Early(call) => {
+                if let Some(connection) = self.end_request(RequestKey::Call(call)) {
+                    actions.answer(connection, Answer::Busy { sequence: call.sequence });
+                }
+            }
             Effect::Ended(session, ending) => self.end_session(session, ending, actions),
             Effect::Host(_)
             | Effect::HostDeferred(..)

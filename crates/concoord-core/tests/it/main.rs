@@ -7,6 +7,7 @@
     reason = "a failed test stops and prints its seed"
 )]
 
+mod batch_order;
 mod class_changes;
 mod deployments;
 mod diverged_replicas;

@@ -229,8 +229,8 @@ pub enum Answer {
     Events(u64, Outcome),
     /// How much history the replica has.
     History(HistoryStatus),
-    /// The replica has no memory for this call, and has dropped it. The client must send it again later,
-    /// or cancel it.
+    /// The replica has dropped this call: it has no memory for the call, or the call came before its
+    /// [predecessor](Call::predecessor). The client must send the call again later, or cancel it.
     Busy {
         /// The sequence number of the call.
         sequence: u64,

@@ -41,7 +41,7 @@ impl UnsentCalls {
         check_call(slf.py(), client, method.to_str()?)?;
         // Encoding may run code of the program, so this object is not borrowed meanwhile.
         let task = slf.try_borrow()?.task;
-        let call = client.prepare(task, method, args, kwargs)?.logged();
+        let call = client.prepare(task, method, args, kwargs)?.ordered();
         let bytes = call.argument_bytes();
         slf.try_borrow_mut()?.calls.push(call);
         Ok(bytes)

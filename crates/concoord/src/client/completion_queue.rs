@@ -172,12 +172,11 @@ pub struct PreparedCall {
 }
 
 impl PreparedCall {
-    /// Makes the call go through the log even if it only reads, so that it keeps its place among
-    /// the other calls of a batch.
+    /// Makes the call keep its place among the other calls of a batch, even if a message is lost.
     #[doc(hidden)] // Only for the Python package.
     #[must_use]
-    pub const fn logged(mut self) -> Self {
-        self.new_call.is_logged = true;
+    pub const fn ordered(mut self) -> Self {
+        self.new_call.is_ordered = true;
         self
     }
 

@@ -67,11 +67,8 @@ const RESENT_MAX: usize = 128;
 /// The cluster keeps the replies of the calls that overtake a slow one, up to about this size.
 const OVERTAKING_BYTES_MAX: usize = 64 << 20;
 
-/// The pause before a call is sent again for which the replica had no memory.
+/// The pause before a call is sent again that the replica has dropped.
 const BUSY_PAUSE: Duration = Duration::from_millis(250);
-
-/// No call has this sequence number, so acknowledging it changes nothing.
-const NO_CALL: u64 = 0;
 
 /// A call that was not sent yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -92,9 +89,9 @@ pub struct NewCall {
     pub same_session_only: bool,
     /// Record in the ledger what the call acquires or releases.
     pub updates_ledger: bool,
-    /// Send the call through the log even if it only reads. Other reads may overtake earlier calls
-    /// of the session, or see later ones.
-    pub is_logged: bool,
+    /// Never let the call overtake an earlier ordered call of the session, and log the call even if
+    /// it only reads. Cluster versions before 5 only log it.
+    pub is_ordered: bool,
     /// The name of the method.
     pub method: String,
     /// The encoded arguments.
@@ -112,6 +109,8 @@ pub(super) struct Calls {
     pub(super) version: Version,
     /// The sequence number of the last call.
     sequence: u64,
+    /// The sequence number of the last [ordered](NewCall::is_ordered) call; 0 if there is none.
+    last_ordered: u64,
     /// Calls that were not sent in any session. Calls of the session itself have no ticket.
     queued: VecDeque<(Option<Ticket>, NewCall)>,
     /// Calls that were sent and are neither answered nor parked, by sequence number.
@@ -133,7 +132,7 @@ pub(super) struct Calls {
     pub(super) wide_window: Option<u64>,
     /// Bytes of the replies since the calls last fitted into the narrow window.
     overtaking_bytes: usize,
-    /// The calls for which the replica had no memory, and when to send them again.
+    /// The calls that the replica has dropped, and when to send them again.
     busy: BTreeSet<u64>,
     busy_until: Duration,
 }
@@ -232,8 +231,14 @@ impl Calls {
         !self.sent.is_empty() && queued.is_some_and(|(_, call)| !call.runs_if_abandoned)
     }
 
-    /// The replica has dropped a call, since it has no memory for it.
+    /// The replica has dropped a call: it has no memory, or the call came before its predecessor.
     pub(super) fn set_busy(&mut self, now: Duration, number: u64) {
+        if let Some(sent) = self.sent.get_mut(&number)
+            && matches!(&sent.request, Request::Call(call) if call.predecessor().is_some())
+        {
+            // A follower may have forwarded the call twice, and the other copy may still run.
+            sent.repeated = true;
+        }
         self.busy.insert(number);
         self.busy_until = now + BUSY_PAUSE;
     }
@@ -458,32 +463,31 @@ impl Calls {
                 sent.creation.take_if(|it| it == creation);
             }
         }
+        let mut call = Call {
+            session: id,
+            sequence: number,
+            acked,
+            received: Vec::new(),
+            thread: new_call.thread,
+            guard: new_call.guard,
+            object,
+            method: new_call.method,
+            arguments: new_call.arguments,
+            idempotency_key: new_call.idempotency_key,
+        };
         // In the log of version 1, a list would also have the objects that are only watched.
         // In any log, a description would lack the timers.
         let differs = matches!(operation, Some(Operation::ListObjects | Operation::Describe));
-        let received = if differs || operation.is_some_and(Operation::must_bypass_log) {
-            Vec::new()
-        } else {
-            self.received_for(acked, new_call.is_logged)
-        };
+        if !differs && !operation.is_some_and(Operation::must_bypass_log) {
+            self.fill_received(&mut call, new_call.is_ordered);
+        }
         let sent = SentCall {
             ticket,
             runs_if_abandoned: new_call.runs_if_abandoned,
             first_sent_at: Duration::ZERO,
             release_on_cancel,
-            creation: new_call.creation.filter(|_| new_call.method == Operation::Create.method()),
-            request: Request::Call(Call {
-                session: id,
-                sequence: number,
-                acked,
-                received,
-                thread: new_call.thread,
-                guard: new_call.guard,
-                object,
-                method: new_call.method,
-                arguments: new_call.arguments,
-                idempotency_key: new_call.idempotency_key,
-            }),
+            creation: new_call.creation.filter(|_| operation == Some(Operation::Create)),
+            request: Request::Call(call),
             cancelled: false,
             repeated: false,
             denial: None,
@@ -541,21 +545,18 @@ impl Calls {
         self.has_large_replies.then_some(Request::Acknowledge { session, acked, received })
     }
 
-    /// Returns the parked calls to acknowledge with a call that has this `acked`. The cluster
-    /// ignores greater numbers.
-    ///
-    /// Replicas log each call that acknowledges a parked one. So the list is never empty for a call
-    /// that [must be logged](NewCall::is_logged).
-    fn received_for(&mut self, acked: u64, is_logged: bool) -> Vec<u64> {
-        let some: Vec<u64> =
-            self.unacknowledged.range(..acked).take(RECEIVED_MAX).copied().collect();
-        if is_logged && some.is_empty() {
-            return vec![NO_CALL];
-        }
-        for number in &some {
+    /// Lets a new call acknowledge parked calls below its `acked`. The cluster ignores greater
+    /// numbers. An ordered call also gets its predecessor.
+    fn fill_received(&mut self, call: &mut Call, is_ordered: bool) {
+        let room = if is_ordered { RECEIVED_MAX - 1 } else { RECEIVED_MAX };
+        call.received = self.unacknowledged.range(..call.acked).take(room).copied().collect();
+        for number in &call.received {
             self.unacknowledged.remove(number);
         }
-        some
+        if is_ordered {
+            call.set_predecessor(self.last_ordered);
+            self.last_ordered = call.sequence;
+        }
     }
 
     /// The client has connected again. Sends the calls in `sent` at once. Parked calls and
@@ -590,7 +591,8 @@ impl Calls {
             if let Request::Call(call) = &mut sent.request {
                 call.arguments.clear();
                 // The cluster may not have received these acknowledgements.
-                self.unacknowledged.extend(call.received.drain(..));
+                self.unacknowledged.extend(call.received_replies());
+                call.received.clear();
             }
         }
         self.sent_bytes = self.sent.values().map(|sent| sent.bytes()).sum();
@@ -674,7 +676,7 @@ impl Calls {
         };
         if let (Outcome::Refused(_), Request::Call(call)) = (outcome, &sent.request) {
             // The cluster may have refused the call before it processed the acknowledgements in it.
-            self.unacknowledged.extend(&call.received);
+            self.unacknowledged.extend(call.received_replies());
         }
         let releasable = match (sent.release_on_cancel, sent.request) {
             (Some(release_on_cancel), Request::Call(call)) => {

@@ -101,6 +101,7 @@ impl Creation {
             thread: call.thread,
             creation: Some(self.clone()),
             runs_if_abandoned: true,
+            is_ordered: call.is_ordered,
             method: Operation::Create.method().into(),
             arguments: self.0.arguments.clone(),
             ..NewCall::default()

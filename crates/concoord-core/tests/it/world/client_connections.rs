@@ -224,6 +224,7 @@ impl World {
         let latest = &mut self.clients[client.0].latest_call;
         let is_latest = |sequence: &u64| latest.id.is_some_and(|id| id.sequence == *sequence);
         match answer {
+            Answer::Busy { .. } => self.record("call dropped"),
             Answer::Parked { sequence } if is_latest(sequence) => latest.was_parked = true,
             Answer::Reply { sequence, outcome } if is_latest(sequence) && latest.is_cancelled => {
                 latest.is_cancelled = false;

@@ -117,6 +117,22 @@ impl World {
         Submitted(client, self.start_call(client, new_call(object, method, arguments)))
     }
 
+    /// Like [`World::submit`], for a call of a batch on the default object.
+    pub(crate) fn submit_ordered(
+        &mut self,
+        client: ClientId,
+        method: &str,
+        arguments: impl IntoArguments,
+    ) -> Submitted {
+        let call = new_call(ObjectName::default(), method, arguments);
+        Submitted(client, self.start_call(client, NewCall { is_ordered: true, ..call }))
+    }
+
+    /// The caller stops waiting for that call.
+    pub(crate) fn abandon(&mut self, Submitted(client, ticket): Submitted) {
+        self.with_session(client, |session, now| session.abandon(now, ticket));
+    }
+
     /// The result of a call, if it has ended.
     pub(crate) fn result(&self, call: Submitted) -> Option<&Result<Value, Error>> {
         self.clients[call.0.0].results.get(&call.1)

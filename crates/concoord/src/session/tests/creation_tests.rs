@@ -30,6 +30,19 @@ fn three() -> Creation {
 }
 
 #[test]
+fn creation_for_an_ordered_call_follows_the_earlier_ordered_call() {
+    let mut harness = Harness::open(&[1]);
+    let ordered = NewCall { method: "acquire".into(), is_ordered: true, ..NewCall::default() };
+    harness.session.call(harness.now, Ticket(98), ordered.clone());
+    harness.session.call(harness.now, Ticket(99), NewCall { creation: Some(three()), ..ordered });
+    let [Request::Call(first), Request::Call(creation)] = &harness.received()[..] else {
+        panic!("two calls are sent");
+    };
+    assert_eq!(creation.method, Operation::Create.method());
+    assert_eq!(creation.predecessor(), Some(first.sequence));
+}
+
+#[test]
 fn object_is_created_again_if_its_removal_was_sent_before_the_reply_to_its_creation() {
     let mut harness = Harness::open(&[1]);
     let (creation, create, remove) =
