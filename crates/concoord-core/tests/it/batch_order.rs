@@ -87,6 +87,7 @@ fn run_batches(world: &mut World) -> [Batch; 3] {
         world.run_for(time);
         // The faults meet calls that are under way, and further calls follow them.
         for piece in 0..3 {
+            world.loss_percent = if piece == 0 { 300 } else { 0 };
             batches.iter_mut().for_each(|batch| batch.send_piece(world));
             let time = world.random.below(SECOND / 1000);
             world.run_for(time);
