@@ -395,7 +395,8 @@ mod tests {
         let rights = Rights::default().with(Right::Edit, "*".parse().unwrap());
         let allowed = Right::ALL.into_iter().filter(|it| rights.allows(*it, "C", "a", "m"));
         assert!(allowed.eq([Right::Edit]));
-        assert!(!rights.allows_class("C"));
+        let whole_class = Scope { class: "C", object: None, method: None };
+        assert!(!rights.allows_scope(Right::Read, whole_class));
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub(crate) struct Options {
     /// Name of the object; '' for the one without a name
     name: String,
     /// An existing path such as data.cents, and its new value. TEXT is converted to the type of the
-    /// present value. PATH:=JSON gives a value of any type
+    /// present value. PATH:=JSON gives a value of another type
     #[arg(value_name = "PATH=TEXT", value_parser = assignment, required = true)]
     changes: Vec<Assignment>,
     /// Change nothing unless this path has this value, also as PATH:=JSON; may be repeated
