@@ -141,6 +141,7 @@ def test_edit_replaces_public_and_private_values(db: LocalObjects) -> None:
     ("changes", "expect", "error", "words"),
     [
         ({}, {"number": 2}, ConflictError, "'number' of Invoice '1' is 1, but the edit expects 2"),
+        ({}, {"number": "1"}, ConflictError, "Their types are int and str"),
         ({}, {"absent": None}, ConflictError, "does not exist"),
         ({"absent": 1}, None, LookupError, "no stored value at 'absent'"),
         ({"number": 2}, None, DuplicateError, "by_number"),

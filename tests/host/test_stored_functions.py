@@ -116,7 +116,8 @@ def test_pickles_of_users_are_unchanged():
     [
         (
             ("keep_closure", 1),
-            "(in self.kept.content). To replace the value, run `concoord objects edit "
+            "(in self.kept.content). To replace the whole value, fill in any words in capitals, "
+            "and run `concoord objects edit "
             "-b ADDRESS_OR_FOLDER version4.Keeper '' kept.content.KEY:=null`",
         ),
         (("remind",), "(in the arguments of a timer)"),

@@ -16,7 +16,8 @@ def for_unpicklable(class_name: str, name: str, instance: Any, attribute: str | 
     if attribute == TIMER_ARGUMENTS:
         return ""
     assignment = _assignment(instance, attribute or "")
-    return f"To replace the value, run {edit_command.in_backquotes(class_name, name, assignment)}"
+    command = edit_command.in_backquotes(class_name, name, assignment)
+    return f"To replace the whole value, fill in any words in capitals, and run {command}"
 
 
 def _assignment(instance: Any, attribute: str) -> str:

@@ -127,7 +127,11 @@ def _check_expected(instance: Any, name: str, expected: _Given) -> None:
     else:
         found = f"is {stable_text(present)}"
     place = f"{expected.path.text!r} of {_title(type(instance), name)}"
-    raise ConflictError(f"{place} {found}, but the edit expects {stable_text(expected.value)}")
+    message = f"{place} {found}, but the edit expects {stable_text(expected.value)}"
+    types = type(present), type(expected.value)
+    if present is not MISSING and not expected.is_text and types[0] is not types[1]:
+        message += f". Their types are {types[0].__name__} and {types[1].__name__}"
+    raise ConflictError(message)
 
 
 def _is_expected(present: Any, expected: _Given) -> bool:
@@ -144,8 +148,8 @@ def _change(instance: Any, name: str, wanted: _Given, *, has_stand_ins: bool) ->
     if old is MISSING:
         raise LookupError(
             f"{_title(type(instance), name)} has no stored value at {path.text!r}. An edit only "
-            "replaces attributes of instances and values of dicts: `concoord objects show --state` "
-            "lists them"
+            "replaces attributes that an instance has assigned, and values of dicts. For an item "
+            "of a list, replace the whole list. `concoord objects show --state` shows the values"
         )
     if stays_in_object(type(old)):
         raise TypeError(f"{path.text!r} is a {type(old).__name__}, which an edit can't replace")
@@ -155,7 +159,10 @@ def _change(instance: Any, name: str, wanted: _Given, *, has_stand_ins: bool) ->
         new = typed_texts.convert(wanted.value, old) if wanted.is_text else wanted.value
     except MismatchError as error:
         reason = error.flaws[0][1]
-        advice = "A value of any type can be given as JSON"
+        advice = (
+            "For an enum or an instance of a class, use concoord.edit in Python. Other values can "
+            'be given as JSON, such as {"$date": "2030-06-01"} or {"$decimal": "1.50"}'
+        )
         raise ValueError(f"{path.text!r}: {reason}. {advice}") from None
     return _Change(path, old, new)
 
