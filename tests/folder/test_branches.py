@@ -199,7 +199,7 @@ def test_code_that_would_lose_values_names_the_option_that_drops_them(project: P
     assert "--drop-values`" in refused
     dropped = project.follow_advice(refused, "upgrade")
     assert dropped.returncode == 0, dropped.stderr
-    assert (project.data / "concoord-open/migration-1").exists()
+    assert (project.data / "concoord-open/dropped-1").exists()
     shown = project.output(OPEN + "print(cart.show(), db.get(shop.Cart, 'ada').views)")
     assert shown == "[Item(name='tea', cents=0)] 0"
 

@@ -283,6 +283,28 @@ def test_undo_finds_value_that_was_copied_for_later_method(db: LocalObjects) -> 
     assert box.ask("self.data.cents, self.alias.cents") == (1, 1)
 
 
+def test_undo_of_a_later_method_covers_the_values_that_the_edit_has_kept(db: LocalObjects) -> None:
+    box = box_with(db, "Opaque(1)")
+    box.run("self.data.lines = []")
+    with pytest.raises(ZeroDivisionError), db.transaction():  # noqa: PT012
+        concoord.edit(box, {"data.cents": 2})
+        box.run("self.data.lines.append('undone'); 1 / 0")
+    assert box.ask("self.data.cents, self.data.lines, self.alias.lines") == (1, [], [])
+
+
+def test_failed_edit_keeps_two_references_to_one_value(db: LocalObjects) -> None:
+    box = box_with(db, "{'a': 1, 'b': 2}")
+    with pytest.raises(ConflictError), db.transaction():  # noqa: PT012
+        concoord.edit(box, {"data.a": 5, "data.b": 6})
+        concoord.edit(box, {"data.a": 7}, expect={"data.a": 1})
+    assert box.ask("self.data is self.alias, self.data") == (True, {"a": 1, "b": 2})
+
+
+def test_path_through_the_object_itself_is_refused(db: LocalObjects) -> None:
+    with pytest.raises(LookupError, match="leads back to its object"):
+        concoord.edit(box_with(db, "{'owner': self}"), {"data.owner.alias": None})
+
+
 def test_object_that_cannot_be_pickled_is_edited_and_undone(db: LocalObjects) -> None:
     invoice = db.get(Invoice, 1)
     invoice.remember({"tea": 1})

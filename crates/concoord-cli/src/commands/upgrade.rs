@@ -453,8 +453,9 @@ fn look_ahead(
         && !options.rehearse
         && may_migrate(client, options, old, first)?
     {
-        let is_irreversible = options.drop_values || has_new_migration(old, &first.code);
-        backups::save(folder, is_irreversible, &options.cluster, options.report())?;
+        let runs_migration = has_new_migration(old, &first.code);
+        let losses = backups::Losses { runs_migration, drops_values: options.drop_values };
+        backups::save(folder, losses, &options.cluster, options.report())?;
     }
     Ok(None)
 }

@@ -38,7 +38,7 @@
 //! - Duplicates are detected when entries are applied, not when calls are proposed. So all replicas
 //!   agree on which copy of a call is the first.
 //! - All replicas agree on whether a call runs. It runs if its number is at least `acked`, has no
-//!   record, and is within the window of calls after `acked`. So a record at
+//!   record, is within the window of calls after `acked`, and is not early. So a record at
 //!   or above `acked` must never be deleted: the call would run again.
 //! - Calls of hosted objects run in the worker, which may be faster on another replica. So replicas
 //!   may differ in how far such a call is, and in the bytes of stored replies. Nothing that `apply`
@@ -300,7 +300,7 @@ impl Sessions {
         }
         match session.calls.get(&predecessor) {
             // A call can be cancelled before its own predecessor has run, so that record proves
-            // nothing. Workers never end a call in this way, so all replicas agree.
+            // nothing. All replicas agree, since a cancelled hosted call is never stored as `Done`.
             None | Some(CallState::Done(Outcome::Refused(Refusal::Cancelled))) => true,
             Some(_) => false,
         }

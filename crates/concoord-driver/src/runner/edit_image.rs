@@ -15,7 +15,7 @@ use crate::objects::table::Objects;
 
 pub(super) struct EditImage {
     object: Arc<Object>,
-    /// The old values with their paths. `_host/editing/replacing.py` creates and reads this list.
+    /// The old values with their paths. `_host/editing/replacing.py` creates and reads this value.
     replaced: Py<PyAny>,
     /// Lists the index entries that the object had before the edit.
     extra_records: ExtraRecords,
@@ -32,10 +32,16 @@ impl EditImage {
         &self.object.key
     }
 
-    /// Undoes the edit. All later changes of the object must be undone already.
-    pub(super) fn restore(&self, py: Python<'_>, objects: &Objects) -> PyResult<()> {
+    /// Undoes the edit. All later changes of the object must be undone already. `was_restored` says that
+    /// a before image has undone them.
+    pub(super) fn restore(
+        &self,
+        py: Python<'_>,
+        objects: &Objects,
+        was_restored: bool,
+    ) -> PyResult<()> {
         let instance = self.object.instance(py).expect("an edited object exists");
         self.object.with_extra_records(|extra| extra.clone_from(&self.extra_records));
-        objects.host().undo_edit(py, &instance, &self.replaced)
+        objects.host().undo_edit(py, &instance, &self.replaced, was_restored)
     }
 }

@@ -145,7 +145,7 @@ pub(crate) fn prepare(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> 
     Ok(())
 }
 
-/// Makes an edit undoable, which has just `replaced` values of an object.
+/// Keeps the values that an edit has just `replaced`, so that the edit can be undone.
 pub(crate) fn add_edit(runner: &Runner, object: &Arc<Object>, replaced: Py<PyAny>) {
     if runner.savepoints.needs(&object.key) {
         runner.savepoints.add_edit(EditImage::new(object, replaced));
@@ -227,7 +227,8 @@ fn undo(
     }
     // Each of these edits came before the image of its object was taken.
     for edit in edits.iter().rev() {
-        runner.frames().isolate(edit.key(), || edit.restore(py, &runner.objects))?;
+        let was_restored = images.contains_key(edit.key());
+        runner.frames().isolate(edit.key(), || edit.restore(py, &runner.objects, was_restored))?;
     }
     if let Some(Copies { exception, parts }) = copies {
         host.replace_parts(py, &exception, &parts)?;

@@ -51,10 +51,16 @@ impl KeptCopies {
         Self { folder: folder.into(), prefix: "backup-" }
     }
 
-    /// The data before a numbered migration or a drop of values. `folder` is usually [`OPEN_FOLDER`].
+    /// The data before a numbered migration. `folder` is usually [`OPEN_FOLDER`].
     #[must_use]
     pub fn before_migrations_in(folder: &Path) -> Self {
         Self { folder: folder.into(), prefix: "migration-" }
+    }
+
+    /// The data before `concoord upgrade --drop-values`. `folder` is usually [`OPEN_FOLDER`].
+    #[must_use]
+    pub fn before_drops_in(folder: &Path) -> Self {
+        Self { folder: folder.into(), prefix: "dropped-" }
     }
 
     /// The data before a conversion to another Python or other packages. `folder` is usually

@@ -33,7 +33,7 @@ class Edited(NamedTuple):
     """The result of an edit, and what its undo needs."""
 
     result: list[dict[str, str]] | None
-    replaced: list[replacing.Replaced]
+    replaced: replacing.Replaced
 
 
 class _Given(NamedTuple):
@@ -72,12 +72,12 @@ def edit(
     changes = [_change(instance, name, each, has_stand_ins=has_stand_ins) for each in wanted]
     result = [_shown(change) for change in changes] if kwargs.get("show") is True else None
 
-    replaced: list[replacing.Replaced] = []
+    replaced = replacing.Replaced()
     try:
         for change in changes:
-            replaced.append(replacing.replace(instance, change.path, change.new))  # noqa: PERF401 - a failure needs the earlier items
+            replaced.replace(instance, change.path, change.new)
     except BaseException:
-        replacing.put_back(instance, replaced)
+        replaced.put_back(instance, was_restored=False)
         raise
     return Edited(result, replaced)
 

@@ -25,38 +25,61 @@ _ATTRS_HASH = "_attrs_cached_hash"
 """The attribute in which a class of attrs with `cache_hash=True` keeps the hash of an instance."""
 
 
-class Replaced(NamedTuple):
-    """What an undo needs to know about one replaced attribute of the object."""
-
-    step: Step
-    old_value: Any
-    was_unset: bool
-    """Whether the attribute is a field of a pydantic model that had its default."""
+class _OldValue(NamedTuple):
+    steps: Sequence[Step]
+    value: Any
+    were_set: Sequence[bool]
+    """For each step, false if it names a field of a pydantic model that had its default."""
 
 
-def replace(instance: Any, path: Path, value: Any) -> Replaced:
-    """Store a value at a path, which must exist."""
-    holders = _holders(instance, path.steps)
-    if holders is None:
-        raise LookupError(f"another change of this edit has removed the path {path.text!r}")
-    first, *inner_steps = path.steps
-    for holder, step in reversed(list(zip(holders[1:], inner_steps, strict=True))):
-        value = _changed_copy(holder, step, value)
-    old_value = storage_of(type(instance)).read(instance, first)
-    _write(instance, first, value)
-    return Replaced(first, old_value, _mark_as_set(instance, first.name))
+class Replaced:
+    """Replaces the values of one edit, and keeps what the undo of that edit needs."""
+
+    def __init__(self) -> None:
+        """Begin an edit."""
+        self._leaves: list[_OldValue] = []
+        """The value at the end of each path."""
+        self._attributes: dict[str, _OldValue] = {}
+        """The value of each attribute of the object at which a path begins."""
+
+    def replace(self, instance: Any, path: Path, value: Any) -> None:
+        """Store a value at a path, which must exist."""
+        steps = path.steps
+        holders = _holders(instance, steps)
+        if holders is None or any(it is instance for it in holders[1:]):
+            raise LookupError(f"the path {path.text!r} leads back to its object: shorten it")
+        leaf = _old_value(holders, steps)
+        attribute = _old_value(holders[:1], steps[:1])
+        _store(holders, steps, value, [True] * len(steps))
+        self._leaves.append(leaf)
+        self._attributes.setdefault(steps[0].name, attribute)
+
+    def put_back(self, instance: Any, *, was_restored: bool) -> None:
+        """Undo the edit. `was_restored`: the undo of a later method has restored the object.
+
+        Usually the old attributes return. But such a method may have changed values that they
+        share with their copies, and its undo may have put new instances in place of those values.
+        Then the old values are stored like new ones, in further copies.
+        """
+        for old in reversed(self._leaves) if was_restored else self._attributes.values():
+            # A restored object lacks the attributes that `__getstate__` leaves out.
+            if holders := _holders(instance, old.steps):
+                _store(holders, old.steps, old.value, old.were_set)
 
 
-def put_back(instance: Any, replaced: list[Replaced]) -> None:
-    """Undo replacements, the last one first."""
-    for step, old_value, was_unset in reversed(replaced):
-        # The undo of a later call may have restored the object from a pickle, which lacks the
-        # attributes that `__getstate__` leaves out.
-        if storage_of(type(instance)).read(instance, step) is MISSING:
-            continue
-        _write(instance, step, old_value)
-        if was_unset:
-            _fields_set(instance).discard(step.name)
+def _old_value(holders: list[Any], steps: Sequence[Step]) -> _OldValue:
+    value = storage_of(type(holders[-1])).read(holders[-1], steps[-1])
+    names = map(_fields_set, holders)
+    were_set = [it is None or step.name in it for it, step in zip(names, steps, strict=True)]
+    return _OldValue(steps, value, were_set)
+
+
+def _store(holders: list[Any], steps: Sequence[Step], value: Any, are_set: Sequence[bool]) -> None:
+    for at in range(len(steps) - 1, 0, -1):
+        value = _changed_copy(holders[at], steps[at], value)
+        _mark(value, steps[at].name, is_set=are_set[at])
+    _write(holders[0], steps[0], value)
+    _mark(holders[0], steps[0].name, is_set=are_set[0])
 
 
 def _holders(instance: Any, steps: Sequence[Step]) -> list[Any] | None:
@@ -93,7 +116,6 @@ def _changed_copy(holder: Any, step: Step, value: Any) -> Any:
         object.__setattr__(copy, _ATTRS_HASH, None)
     if not is_item:
         _write(copy, step, value)
-        _mark_as_set(copy, step.name)
     return copy
 
 
@@ -111,16 +133,18 @@ def _write(holder: Any, step: Step, value: Any) -> None:
         dict.__setitem__(holder, step.key_in(holder), value)
 
 
-def _mark_as_set(holder: Any, name: str) -> bool:
-    """Add a field to `model_fields_set` of a pydantic model. Return whether it was missing there.
+def _mark(holder: Any, name: str, *, is_set: bool) -> None:
+    """Add a field to `model_fields_set` of a pydantic model, or remove the field from there.
 
-    Otherwise `model_dump(exclude_unset=True)` would leave the new value out.
+    Otherwise `model_dump(exclude_unset=True)` would leave a new value out.
     """
     names = _fields_set(holder)
-    if names is None or name.startswith("_") or name in names:
-        return False
-    names.add(name)
-    return True
+    if names is None or name.startswith("_"):
+        return
+    if is_set:
+        names.add(name)
+    else:
+        names.discard(name)
 
 
 def _fields_set(holder: Any) -> Any:

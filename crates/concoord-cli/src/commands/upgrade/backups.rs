@@ -30,14 +30,20 @@ pub(super) fn list(folder: &Path, key_file: &Path) -> Vec<KeptBackup> {
     all
 }
 
+/// What an upgrade does that no later upgrade can undo.
+#[derive(Clone, Copy)]
+pub(super) struct Losses {
+    pub(super) runs_migration: bool,
+    pub(super) drops_values: bool,
+}
+
 /// Saves a backup of the cluster in `folder`, and deletes the oldest backups there.
 ///
 /// For some classes of values, each edit rewrites the objects, and so saves a backup. A backup from
-/// before an irreversible upgrade, which runs a numbered migration or drops values, therefore gets a
-/// second name that such edits don't displace.
+/// before an upgrade with `losses` therefore gets a second name, which such edits don't displace.
 pub(super) fn save(
     folder: &Path,
-    is_irreversible: bool,
+    losses: Losses,
     cluster: &ClusterOptions,
     report: Report,
 ) -> Result<(), Failure> {
@@ -45,7 +51,12 @@ pub(super) fn save(
     let mut file = backups.next_path().map_err(|error| not_written(folder, &error))?;
     let output = BackupOutput::open(&file).map_err(|error| not_written(&file, &error))?;
     write_backup(output, &file, cluster, SILENCE_MAX)?;
-    if is_irreversible {
+    if losses.drops_values {
+        let drops = KeptCopies::before_drops_in(folder);
+        file = drops.link(&file).map_err(|error| Failure::new(Exit::Storage, error))?;
+        drops.delete_oldest();
+    }
+    if losses.runs_migration {
         let migrations = KeptCopies::before_migrations_in(folder);
         file = migrations.link(&file).map_err(|error| Failure::new(Exit::Storage, error))?;
         migrations.delete_superseded(&cluster.credentials()?.path());
