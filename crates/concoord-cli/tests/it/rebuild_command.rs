@@ -58,6 +58,8 @@ fn rebuild_refuses_other_folders_and_running_replicas() {
 fn rebuild_leaves_files_of_others_where_they_are() {
     let folder = tempfile::tempdir().unwrap();
     drop(Storage::open(folder.path(), who()).unwrap());
+    // Files of others are ignored only beside data, and the storage may not have begun its log yet.
+    fs::write(folder.path().join("log-1"), "").unwrap();
     fs::write(folder.path().join("notes.txt"), "").unwrap();
     let (code, text) = rebuild(folder.path());
     assert_eq!(code, Some(0), "{text}");
