@@ -21,6 +21,7 @@ __all__ = [
     "SOURCE_BYTES_MAX",
     "SPECIAL_METHODS",
     "TRANSACTION_CALLS_MAX",
+    "ClassObjects",
     "Client",
     "Contents",
     "Definitions",

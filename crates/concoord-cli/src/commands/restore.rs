@@ -75,7 +75,8 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     let is_new = create_if_missing(&folder)?;
     let closed = require_closed(&folder)?;
     let target = Target::of(&closed)?;
-    let (is_damaged, last_index) = (matches!(target, Target::Damaged(_)), target.last_index());
+    let is_damaged = matches!(target, Target::Damaged(_));
+    let last_index = target.last_index();
     let kept = target.keep(&folder, options, &key_file)?;
 
     let BackupFile { metadata, snapshot, tables, classes_without_code, .. } = source.backup;

@@ -1,6 +1,6 @@
 //! The state machine's rules for an edit, which replaces values of a hosted object. The worker runs it.
 //!
-//! Before cluster version 5, the name of an edit is that of a private method, and the call gets the
+//! Before cluster version 5, an edit counts as the call of a private method, and gets the
 //! refusal that release 2.3 gives it.
 
 use concoord_protocol::call::{Call, Outcome};

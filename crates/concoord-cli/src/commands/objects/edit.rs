@@ -70,7 +70,7 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// Adds two arguments: one with the assignments that have JSON, and one with those that have texts.
+/// Adds two arguments: one for the assignments with JSON, and one for the assignments with texts.
 fn add_to(
     arguments: &mut Arguments,
     assignments: &[Assignment],

@@ -32,7 +32,7 @@ const BUILT_IN_ITEMS: &str = "items";
 /// The tables of the classes that a query may name.
 pub(super) struct Tables<'a> {
     words: &'a Words,
-    /// The names of the tables of all classes, also of those that the query does not name.
+    /// The names of the tables of all classes, whether the query names them or not.
     class_tables: Vec<String>,
     classes: BTreeMap<String, ClassTables>,
     /// The folder for the rows; `None` if only the types are needed.
