@@ -13,7 +13,7 @@ import subprocess
 import threading
 
 import pytest
-from billing import Customer, Invoice, Login, Price, Settings, Status
+from edited import Customer, Invoice, Login, Price, Settings, Status
 from playwright.sync_api import expect
 from support import browser
 from support.dev import CONCOORD, Api
@@ -261,7 +261,7 @@ def test_console_edits_only_with_the_right(db, gateway, name, editor_token, old_
 
     with browser.console(gateway) as page:
         page.goto(f"/#token={editor_token}")
-        page.goto(browser.object_address("billing.Invoice", name))
+        page.goto(browser.object_address("edited.Invoice", name))
         form = browser.panel(page, "Edit")
         form.get_by_text("Replace a value").click()
         expect(replace("note", "<b>7</b>")).to_have_text("note: 'new' → '<b>7</b>'")
@@ -274,7 +274,7 @@ def test_console_edits_only_with_the_right(db, gateway, name, editor_token, old_
         browser.check_phone(page)
         form.get_by_label("Only if it is now").fill("")
         page.goto(f"/#token={old_token}")
-        page.goto(browser.object_address("billing.Invoice", name))
+        page.goto(browser.object_address("edited.Invoice", name))
         form.get_by_text("Replace a value").click()
         expect(replace("note", "lost")).to_have_text("Editing needs a token with --edit.")
         page.goto(browser.object_address("Map", "a"))

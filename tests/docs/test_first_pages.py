@@ -78,7 +78,7 @@ def test_readme_prints_what_it_shows() -> None:
 
 def test_guide_to_data_loads_queries_and_migrates_it() -> None:
     _, *examples = blocks(DATA, "python")
-    (hook,) = blocks("docs/reference/indexes.md", "python")
+    _, hook = blocks("docs/reference/indexes.md", "python")
     with Cluster(1, ["sales.Customer", "sales.Order"]) as cluster:
         assert_comments_show_output(cluster, *examples)
         edit("sales.py", "class Order", textwrap.indent(hook, "    ") + "class Order")

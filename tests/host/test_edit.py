@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import attrs
 import pydantic
 import pytest
-from billing import DEFAULT_LIMITS, Customer, Invoice, Price, Settings, Status
+from edited import DEFAULT_LIMITS, Customer, Invoice, Price, Settings, Status
 from support.frames import CallInfo, Raised, Refused, WorkerProcess
 
 import concoord
@@ -443,7 +443,7 @@ def test_worker_edits_evicted_object_from_version_5_on(version: int) -> None:
         return worker.apply((method, args, kwargs, CallInfo(name=name)))[0]
 
     with WorkerProcess(
-        "billing.Invoice", "billing.Customer", version=version, cached_objects=1
+        "edited.Invoice", "edited.Customer", version=version, cached_objects=1
     ) as worker:
         for number in range(5):
             call(str(number), CREATE, number)

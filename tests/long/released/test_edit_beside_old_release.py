@@ -4,7 +4,7 @@ import contextlib
 import shutil
 
 import pytest
-from billing import Settings
+from edited import Settings
 from long.released.builds import python_of
 from support.cluster import DURABLE, NEVER_ALONE, Cluster
 from support.paths import CLASSES
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
 def test_cluster_refuses_edits_until_all_replicas_are_new(tmp_path, monkeypatch):
     monkeypatch.setenv("CONCOORD_KEY_FILE", str(tmp_path / "key"))
-    shutil.copy(CLASSES / "billing.py", tmp_path)
+    shutil.copy(CLASSES / "edited.py", tmp_path)
     old = python_of("2.3"), "-m", "concoord"
     with Cluster(tmp_path, DURABLE, NEVER_ALONE, "-obilling.Settings", size=2) as cluster:
         cluster.serve(range(2), program=old)
