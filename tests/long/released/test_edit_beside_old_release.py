@@ -20,7 +20,7 @@ def test_cluster_refuses_edits_until_all_replicas_are_new(tmp_path, monkeypatch)
     monkeypatch.setenv("CONCOORD_KEY_FILE", str(tmp_path / "key"))
     shutil.copy(CLASSES / "edited.py", tmp_path)
     old = python_of("2.3"), "-m", "concoord"
-    with Cluster(tmp_path, DURABLE, NEVER_ALONE, "-obilling.Settings", size=2) as cluster:
+    with Cluster(tmp_path, DURABLE, NEVER_ALONE, "-oedited.Settings", size=2) as cluster:
         cluster.serve(range(2), program=old)
         cluster.stop(0)
         cluster.serve([0])
