@@ -283,13 +283,14 @@ def test_undo_finds_value_that_was_copied_for_later_method(db: LocalObjects) -> 
     assert box.ask("self.data.cents, self.alias.cents") == (1, 1)
 
 
-def test_undo_of_a_later_method_covers_the_values_that_the_edit_has_kept(db: LocalObjects) -> None:
+@pytest.mark.parametrize("changed", ["data", "alias"])
+def test_undo_of_a_later_method_covers_the_replaced_value(db: LocalObjects, changed: str) -> None:
     box = box_with(db, "Opaque(1)")
     box.run("self.data.lines = []")
     with pytest.raises(ZeroDivisionError), db.transaction():  # noqa: PT012
         concoord.edit(box, {"data.cents": 2})
-        box.run("self.data.lines.append('undone'); 1 / 0")
-    assert box.ask("self.data.cents, self.data.lines, self.alias.lines") == (1, [], [])
+        box.run(f"self.{changed}.lines.append('undone'); 1 / 0")
+    assert box.ask("self.data.cents, self.data.lines, self.data is self.alias") == (1, [], True)
 
 
 def test_failed_edit_keeps_two_references_to_one_value(db: LocalObjects) -> None:
@@ -311,15 +312,16 @@ def test_object_that_cannot_be_pickled_is_edited_and_undone(db: LocalObjects) ->
     with pytest.raises(DuplicateError) as raised:
         concoord.edit(invoice, {"known": None, "number": 2})
     assert not isinstance(raised.value, PartlyRunError)
-    with pytest.raises(ZeroDivisionError), db.transaction():  # noqa: PT012
+    with pytest.raises(ConflictError), db.transaction():  # noqa: PT012
         concoord.edit(invoice, {"known": None, "number": 3})
-        invoice.fail()
-    with pytest.raises(TypeError, match="can't be pickled"), db.transaction():
+        concoord.edit(invoice, {"number": 4}, expect={"number": 1})
+    with pytest.raises(TypeError, match="can't be pickled"), db.transaction():  # noqa: PT012
+        concoord.edit(invoice, {"known": None})
         invoice.renumber(3)
     assert names(db, Invoice.by_number, 1) == ["1"]
     with db.transaction():
         concoord.edit(invoice, {"known": None})
-        invoice.renumber(3)
+        concoord.edit(invoice, {"number": 3})
     assert (invoice.known, invoice.number) == (None, 3)
 
 

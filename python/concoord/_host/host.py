@@ -467,9 +467,9 @@ class Host:
 
         return edits.edit(cls, name, instance, args, kwargs)
 
-    def undo_edit(self, instance: Any, replaced: Replaced, was_restored: bool) -> None:
+    def undo_edit(self, instance: Any, replaced: Replaced) -> None:
         """Put back the values that `edit` has replaced."""
-        replaced.put_back(instance, was_restored=was_restored)
+        replaced.put_back(instance)
 
     def advise_edit(self, class_name: str, name: str, instance: Any, attribute: str | None) -> str:
         """Return the advice for an object whose `attribute` can't be pickled. It may be empty."""

@@ -30,10 +30,15 @@ pub(crate) fn run(
     // Seed the random numbers for this step again. The overdue timers and the hooks for ended
     // sessions that ran just before have set seeds of their own.
     steps::reseed(py, runner, &Seed::Step(step))?;
+    // Edits prepare their own undo, so the runner need not copy their objects. But that undo does not
+    // cover what a later method changes in the values that an edit has replaced.
+    let is_edit =
+        |part: &HostedStep| part.call().is_some_and(|it| it.method == Operation::Edit.method());
+    let kind = if step.parts().iter().all(is_edit) { Kind::Call } else { Kind::TransactionCall };
     let run_all = || {
         transaction::run(step.parts(), |part| {
             let call = part.call().expect("a transaction contains calls of a client");
-            let reply = run_call(&ClientCall { py, runner, codec, call }, part);
+            let reply = run_call(&ClientCall { py, runner, codec, call }, part, kind);
             Ok((&*call.method, reply.into_outcome()))
         })
     };
@@ -41,7 +46,7 @@ pub(crate) fn run(
     undo::with_savepoint(py, runner, Owner::Transaction, run_all, has_failed)
 }
 
-fn run_call(client_call: &ClientCall<'_, '_>, part: &HostedStep) -> Reply {
+fn run_call(client_call: &ClientCall<'_, '_>, part: &HostedStep, kind: Kind) -> Reply {
     let ClientCall { py, runner, call, .. } = *client_call;
     let key = prepare(py, runner, call);
     let is_read =
@@ -50,9 +55,6 @@ fn run_call(client_call: &ClientCall<'_, '_>, part: &HostedStep) -> Reply {
     let reply = match key {
         Ok(key) => {
             let access = access(client_call, &key);
-            // An edit prepares its own undo, so the runner need not copy the object.
-            let is_edit = call.method == Operation::Edit.method();
-            let kind = if is_edit { Kind::Call } else { Kind::TransactionCall };
             client_call.run_as(kind, part, &key, access)
         }
         Err(error) => client_call.fail(error.into()),

@@ -111,7 +111,7 @@ python_class! {
         fn collect_garbage();
 
         fn edit(cls: &Py<PyAny>, name: &str, instance: Option<Any<'py>>, args: &Bound<'py, PyTuple>, kwargs: Option<&Bound<'py, PyDict>>) -> Edited<'py>;
-        fn undo_edit(instance: &Any<'py>, replaced: &Py<PyAny>, was_restored: bool);
+        fn undo_edit(instance: &Any<'py>, replaced: &Py<PyAny>);
         fn advise_edit(class: &str, name: &str, instance: Option<Any<'py>>, attribute: Option<&str>) -> String;
 
         fn json_arguments(class: &str, method: &str, args: &Bound<'py, PyTuple>, kwargs: Option<&Bound<'py, PyDict>>) -> JsonArguments<'py>;

@@ -10,7 +10,8 @@ use concoord_protocol::unit::UnitKind;
 /// The kinds of units: the reasons for which code of a user runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// A client's call that is in the log, and is not part of a transaction. Also any edit.
+    /// A client's call that is in the log, and is not part of a transaction. Also each call of a
+    /// transaction that has only edits.
     Call,
     /// A call within a transaction.
     TransactionCall,

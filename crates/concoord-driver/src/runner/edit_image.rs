@@ -3,6 +3,9 @@
 //! A method may change any part of its object, so its undo needs a
 //! [copy of the whole state](super::before_image). An edit replaces only a few values, so its undo
 //! just puts these values back. That needs no pickle, and costs no more for a large object.
+//!
+//! That suffices only if no method runs between the edit and its undo, because the old values may
+//! share parts with the new ones. So a transaction with other calls than edits copies the whole state.
 
 use std::sync::Arc;
 
@@ -32,16 +35,10 @@ impl EditImage {
         &self.object.key
     }
 
-    /// Undoes the edit. All later changes of the object must be undone already. `was_restored` says that
-    /// a before image has undone them.
-    pub(super) fn restore(
-        &self,
-        py: Python<'_>,
-        objects: &Objects,
-        was_restored: bool,
-    ) -> PyResult<()> {
+    /// Undoes the edit. All later edits of the object must be undone already.
+    pub(super) fn restore(&self, py: Python<'_>, objects: &Objects) -> PyResult<()> {
         let instance = self.object.instance(py).expect("an edited object exists");
         self.object.with_extra_records(|extra| extra.clone_from(&self.extra_records));
-        objects.host().undo_edit(py, &instance, &self.replaced, was_restored)
+        objects.host().undo_edit(py, &instance, &self.replaced)
     }
 }

@@ -225,10 +225,8 @@ fn undo(
     for (key, image) in images {
         runner.frames().isolate(key, || image.restore(py, &runner.objects))?;
     }
-    // Each of these edits came before the image of its object was taken.
     for edit in edits.iter().rev() {
-        let was_restored = images.contains_key(edit.key());
-        runner.frames().isolate(edit.key(), || edit.restore(py, &runner.objects, was_restored))?;
+        runner.frames().isolate(edit.key(), || edit.restore(py, &runner.objects))?;
     }
     if let Some(Copies { exception, parts }) = copies {
         host.replace_parts(py, &exception, &parts)?;

@@ -77,7 +77,7 @@ def edit(
         for change in changes:
             replaced.replace(instance, change.path, change.new)
     except BaseException:
-        replaced.put_back(instance, was_restored=False)
+        replaced.put_back(instance)
         raise
     return Edited(result, replaced)
 

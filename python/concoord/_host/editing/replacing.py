@@ -25,11 +25,11 @@ _ATTRS_HASH = "_attrs_cached_hash"
 """The attribute in which a class of attrs with `cache_hash=True` keeps the hash of an instance."""
 
 
-class _OldValue(NamedTuple):
-    steps: Sequence[Step]
+class _OldAttribute(NamedTuple):
+    step: Step
     value: Any
-    were_set: Sequence[bool]
-    """For each step, false if it names a field of a pydantic model that had its default."""
+    was_set: bool
+    """False if the attribute is a field of a pydantic model, and had its default."""
 
 
 class Replaced:
@@ -37,10 +37,8 @@ class Replaced:
 
     def __init__(self) -> None:
         """Begin an edit."""
-        self._leaves: list[_OldValue] = []
-        """The value at the end of each path."""
-        self._attributes: dict[str, _OldValue] = {}
-        """The value of each attribute of the object at which a path begins."""
+        self._attributes: dict[str, _OldAttribute] = {}
+        """The old value of each attribute of the object at which a path begins."""
 
     def replace(self, instance: Any, path: Path, value: Any) -> None:
         """Store a value at a path, which must exist."""
@@ -48,38 +46,26 @@ class Replaced:
         holders = _holders(instance, steps)
         if holders is None or any(it is instance for it in holders[1:]):
             raise LookupError(f"the path {path.text!r} leads back to its object: shorten it")
-        leaf = _old_value(holders, steps)
-        attribute = _old_value(holders[:1], steps[:1])
-        _store(holders, steps, value, [True] * len(steps))
-        self._leaves.append(leaf)
-        self._attributes.setdefault(steps[0].name, attribute)
+        for at in range(len(steps) - 1, 0, -1):
+            value = _changed_copy(holders[at], steps[at], value)
+            _mark(value, steps[at].name, is_set=True)
+        first = steps[0]
+        old = _old_attribute(instance, first)
+        _write(instance, first, value)
+        _mark(instance, first.name, is_set=True)
+        self._attributes.setdefault(first.name, old)
 
-    def put_back(self, instance: Any, *, was_restored: bool) -> None:
-        """Undo the edit. `was_restored`: the undo of a later method has restored the object.
-
-        Usually the old attributes return. But such a method may have changed values that they
-        share with their copies, and its undo may have put new instances in place of those values.
-        Then the old values are stored like new ones, in further copies.
-        """
-        for old in reversed(self._leaves) if was_restored else self._attributes.values():
-            # A restored object lacks the attributes that `__getstate__` leaves out.
-            if holders := _holders(instance, old.steps):
-                _store(holders, old.steps, old.value, old.were_set)
+    def put_back(self, instance: Any) -> None:
+        """Undo the edit. No method may have changed the object since the edit."""
+        for old in self._attributes.values():
+            _write(instance, old.step, old.value)
+            _mark(instance, old.step.name, is_set=old.was_set)
 
 
-def _old_value(holders: list[Any], steps: Sequence[Step]) -> _OldValue:
-    value = storage_of(type(holders[-1])).read(holders[-1], steps[-1])
-    names = map(_fields_set, holders)
-    were_set = [it is None or step.name in it for it, step in zip(names, steps, strict=True)]
-    return _OldValue(steps, value, were_set)
-
-
-def _store(holders: list[Any], steps: Sequence[Step], value: Any, are_set: Sequence[bool]) -> None:
-    for at in range(len(steps) - 1, 0, -1):
-        value = _changed_copy(holders[at], steps[at], value)
-        _mark(value, steps[at].name, is_set=are_set[at])
-    _write(holders[0], steps[0], value)
-    _mark(holders[0], steps[0].name, is_set=are_set[0])
+def _old_attribute(instance: Any, step: Step) -> _OldAttribute:
+    value = storage_of(type(instance)).read(instance, step)
+    names = _fields_set(instance)
+    return _OldAttribute(step, value, was_set=names is None or step.name in names)
 
 
 def _holders(instance: Any, steps: Sequence[Step]) -> list[Any] | None:

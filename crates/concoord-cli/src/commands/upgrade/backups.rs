@@ -22,6 +22,7 @@ pub(super) fn list(folder: &Path, key_file: &Path) -> Vec<KeptBackup> {
     // Of the two names of one backup, the one that stays longer comes first.
     let kinds = [
         KeptCopies::before_migrations_in(folder),
+        KeptCopies::before_drops_in(folder),
         KeptCopies::before_upgrades_in(folder),
         KeptCopies::before_conversions_in(folder),
     ];
