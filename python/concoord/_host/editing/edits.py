@@ -160,8 +160,9 @@ def _change(instance: Any, name: str, wanted: _Given, *, has_stand_ins: bool) ->
     except MismatchError as error:
         reason = error.flaws[0][1]
         advice = (
-            "For an enum or an instance of a class, use concoord.edit in Python. Other values can "
-            'be given as JSON, such as {"$date": "2030-06-01"} or {"$decimal": "1.50"}'
+            "For an enum or an instance of a class, use concoord.edit in Python. Give other values "
+            'as JSON, such as {"$date": "2030-06-01"} or {"$decimal": "1.50"}; in the command, '
+            "write PATH:=JSON"
         )
         raise ValueError(f"{path.text!r}: {reason}. {advice}") from None
     return _Change(path, old, new)
