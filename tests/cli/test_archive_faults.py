@@ -4,12 +4,14 @@ import collections
 import json
 import os
 import shutil
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 from support import bucket as fake
 from support.bank import ACCOUNT, Bank
+from support.paths import CONCOORD
 
 import concoord
 
@@ -135,6 +137,27 @@ def test_profile_names_a_program_and_an_endpoint(bucket, tmp_path):
         bank.open()
         bank.archived()
     assert bucket.key_ids == {"of-program"}
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "expected"),
+    [
+        ("http://s3.test:9000/", "http://bucket.s3.test:9000"),
+        ("http://bucket.s3.test", "http://bucket.s3.test"),
+        ("http://buckets.test", "http://bucket.buckets.test"),
+        ("http://s3.test/bucket", "http://s3.test/bucket"),
+        ("http://127.0.0.1:9000", "http://127.0.0.1:9000/bucket"),
+    ],
+)
+def test_virtual_hosted_request_names_its_bucket_once(bucket, monkeypatch, endpoint, expected):
+    # The mock is also the proxy, so it gets the whole URL of each request. No name is resolved.
+    monkeypatch.setenv("AWS_PROXY_URL", bucket.url)
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", endpoint)
+    monkeypatch.setenv("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "True")
+    urls = []
+    bucket.refusal = lambda request: urls.append(request.path)
+    subprocess.run([*CONCOORD, "archive", "list", URL], capture_output=True, check=False)
+    assert {url.partition("?")[0].rstrip("/") for url in urls} == {expected}
 
 
 def test_new_leader_continues_the_chain(tmp_path):

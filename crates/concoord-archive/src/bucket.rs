@@ -54,9 +54,8 @@ impl Bucket {
         let system = system.unwrap_or_else(|_| SystemAccess::without_authorities());
         let keys = Arc::new(Keys::new(&system));
         let builder = runtime
-            .block_on(settings::builder(&system))?
+            .block_on(settings::builder(&system, bucket))?
             .with_credentials(Arc::<Keys>::clone(&keys))
-            .with_bucket_name(bucket)
             .with_config(
                 Setting::Client(ClientConfigKey::NoSystemCertificates),
                 lacks_authorities.to_string(),

@@ -53,6 +53,8 @@ enum Source {
     Profile,
     WebIdentity,
     Process,
+    /// The profile again, once none of the sources that it can configure has given keys.
+    KeylessProfile,
     Container,
     Host,
 }
@@ -109,6 +111,7 @@ impl KeySources {
             (Source::Profile, "the AWS profile"),
             (Source::WebIdentity, "the web identity"),
             (Source::Process, "the profile's credential_process"),
+            (Source::KeylessProfile, "the AWS profile"),
             (Source::Container, "the container's agent"),
             (Source::Host, "the host's metadata service"),
         ] {
@@ -143,6 +146,7 @@ impl KeySources {
             Source::Profile => Box::pin(keys_of_profile(context)).await,
             Source::WebIdentity => Box::pin(keys_of_web_identity(context)).await,
             Source::Process => ProcessCredentialProvider::new().provide_credential(context).await,
+            Source::KeylessProfile => check_keyless_profile(context).await.map(|()| None),
             Source::Container => {
                 ECSCredentialProvider::new().provide_credential(&self.direct).await
             }
@@ -218,6 +222,21 @@ async fn keys_of_profile(context: &Context) -> Result<Option<Credential>> {
     // provider, with its other sources disabled.
     let provider = DefaultCredentialProvider::builder().no_env().no_web_identity().no_process();
     provider.no_ecs().no_imds().build().provide_credential(context).await
+}
+
+/// Fails if a profile that has given no keys was meant to select an identity. The container and the
+/// host would have another identity.
+async fn check_keyless_profile(context: &Context) -> Result<()> {
+    let profile = SharedConfig::new().load(context).await?;
+    let name = profile.name();
+    let why = if profile.get("login_session").is_some() {
+        format!("{name} needs `aws login`, which is not supported: give it a credential_process")
+    } else if name == "default" {
+        return Ok(());
+    } else {
+        format!("{name} has none. To use the role of this host or container, unset {PROFILE}")
+    };
+    Err(Error::config_invalid(why))
 }
 
 /// Whether a file has a section for this profile. For `reqsign`, a missing profile is an empty one.

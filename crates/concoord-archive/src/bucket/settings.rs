@@ -1,6 +1,7 @@
 //! Reads the settings and the credentials ("keys") for S3 from the environment variables and files
 //! that the tools of AWS use.
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{env, fs, io};
@@ -61,7 +62,7 @@ pub(super) struct NoKeys(String);
 
 /// Returns a builder of an S3 client with the settings from the AWS profile and from the
 /// environment variables. A variable overrides the profile.
-pub(super) async fn builder(system: &SystemAccess) -> io::Result<AmazonS3Builder> {
+pub(super) async fn builder(system: &SystemAccess, bucket: &str) -> io::Result<AmazonS3Builder> {
     let settings = Settings::load(&system.context()).await;
     let mut builder = AmazonS3Builder::new().with_client_options(client_options(&settings)?);
     let variables = env::vars_os()
@@ -94,7 +95,32 @@ pub(super) async fn builder(system: &SystemAccess) -> io::Result<AmazonS3Builder
             "write AWS_ENDPOINT_URL as https://HOST, or http://HOST:PORT",
         ));
     }
-    Ok(builder)
+    Ok(with_bucket(builder, bucket))
+}
+
+/// Names the bucket. For virtual-hosted requests, this also puts the bucket before the host of the
+/// endpoint, as the tools of AWS do. The S3 library would leave the bucket out of such requests.
+fn with_bucket(builder: AmazonS3Builder, bucket: &str) -> AmazonS3Builder {
+    let builder = builder.with_bucket_name(bucket);
+    let get = |setting| builder.get_config_value(&setting);
+    let style = get(Setting::VirtualHostedStyleRequest).unwrap_or_default();
+    // These are the spellings that the S3 library takes for true.
+    let is_virtual = matches!(&*style.to_ascii_lowercase(), "1" | "true" | "on" | "yes" | "y");
+    let endpoint = get(Setting::S3Endpoint).or_else(|| get(Setting::Endpoint)).unwrap_or_default();
+    let Some((scheme, rest)) = endpoint.split_once("://") else { return builder };
+    let rest = rest.trim_end_matches('/');
+    let authority = rest.split('/').next().unwrap_or_default();
+    let host = authority.split(':').next().unwrap_or_default().to_ascii_lowercase();
+    let has_bucket = format!("{host}.").starts_with(&format!("{}.", bucket.to_ascii_lowercase()))
+        || rest.ends_with(&format!("/{bucket}"));
+    if !is_virtual || has_bucket {
+        builder
+    } else if host.starts_with('[') || host.parse::<Ipv4Addr>().is_ok() {
+        // An IP address has no subdomains, so the bucket goes into the path.
+        builder.with_virtual_hosted_style_request(false)
+    } else {
+        builder.with_config(Setting::S3Endpoint, format!("{scheme}://{bucket}.{rest}"))
+    }
 }
 
 fn client_options(settings: &Settings) -> io::Result<ClientOptions> {

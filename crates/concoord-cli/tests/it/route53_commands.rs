@@ -169,9 +169,11 @@ fn configured_source_of_keys_that_fails_ends_the_search_with_its_error() {
         "config",
         "\u{feff}[profile half]\r\naws_access_key_id = H\r\n\
          [profile fails]\r\ncredential_process = sh -c \"echo locked >&2; exit 3\"\r\n\
+         [profile empty]\r\nregion = eu-west-1\r\n\
          [profile missing]\r\ncredential_process = /nowhere/program\r\n",
     );
     let (invalid, token) = (file("invalid", "[default\n"), file("token", "token"));
+    let login = file("login", "[default]\nlogin_session = arn:aws:iam::1:user/ann\n");
     let aws = with_agent();
     let url = format!("http://{}", aws.address);
     let wrong_agent = format!("{url}/wrong");
@@ -189,6 +191,8 @@ fn configured_source_of_keys_that_fails_ends_the_search_with_its_error() {
         (&[("AWS_CONFIG_FILE", &invalid)], "the AWS profile gives no AWS keys: failed to parse"),
         (&[("AWS_PROFILE", "typo")], "AWS_PROFILE names typo, which does not exist"),
         (&[("AWS_PROFILE", "half")], "half lacks aws_secret_access_key"),
+        (&[("AWS_PROFILE", "empty")], "empty has none. To use the role of this host"),
+        (&[("AWS_CONFIG_FILE", &login)], "default needs `aws login`"),
         (&[("AWS_PROFILE", "fails")], "status 3: locked"),
         (&[("AWS_PROFILE", "missing")], "/nowhere/program: No such file"),
         (&[(web, &token)], "but AWS_ROLE_ARN is not"),
