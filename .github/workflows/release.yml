@@ -30,6 +30,10 @@ jobs:
         # Linux on x86-64 and ARM, macOS on ARM and x86-64.
         runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, macos-15-intel]
         include:
+          - kind: musl-wheel
+            runner: ubuntu-24.04
+          - kind: musl-wheel
+            runner: ubuntu-24.04-arm
           - kind: sdist
             runner: ubuntu-24.04
     steps:

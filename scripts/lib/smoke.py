@@ -1,4 +1,4 @@
-"""Installs a wheel into a new environment, and runs the three lines that `concoord dev` prints."""
+"""Installs a wheel into a new environment, and tries it with `concoord dev` and with a folder."""
 
 import signal
 import subprocess
@@ -9,6 +9,7 @@ import venv
 from pathlib import Path
 
 LIMIT_S = 60
+README = Path(__file__).parents[2] / "README.md"
 # Some of these modules are symbolic links in the repository.
 IMPORT_OBJECTS = """
 import importlib, pkgutil, concoord.proxy
@@ -51,6 +52,13 @@ def main(wheel: Path, home: Path) -> None:
     # The built-in counter is written in Rust. Only a Python class starts the worker.
     (home / "adder.py").write_text("class Adder:\n    def add(self, a, b):\n        return a + b\n")
     assert dev("adder.Adder", call="adder.add(2, 3)") == "5"
+    # The first script of the README opens a folder, and its second run finds the data of the first.
+    signal.alarm(LIMIT_S)
+    script = README.read_text("utf-8").partition("```python\n")[2].partition("```")[0]
+    (home / "savings.py").write_text(script)
+    balances = [python("savings.py").strip() for _ in range(2)]
+    assert balances == ["100", "200"], f"the script of the README has printed {balances}"
+
     python("-c", IMPORT_OBJECTS)
     # The build writes two of these stubs, and Git ignores them.
     stubs = {file.parent.name for file in programs.parent.glob("**/concoord/*/__init__.pyi")}

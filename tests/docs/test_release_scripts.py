@@ -1,7 +1,9 @@
 """The scripts that a release needs. Nothing here reaches a registry."""
 
 import json
+import platform
 import runpy
+import shutil
 import subprocess
 import threading
 import time
@@ -60,3 +62,23 @@ def test_publishing_skips_what_exists_and_waits_at_the_limit(monkeypatch):
     with pytest.raises(SystemExit, match="denied"):
         runpy.run_path(str(ROOT / "scripts/lib/publish_crates.py"), run_name="__main__")
     assert steps == ["a", "b", 600, "b", "c"]
+
+
+def test_wheel_for_musl_is_built_for_that_target_and_tried_on_alpine(tmp_path):
+    programs = tmp_path / ".venv/bin"
+    programs.mkdir(parents=True)
+    (tmp_path / "scripts").mkdir()
+    shutil.copy(ROOT / "scripts/package", tmp_path / "scripts")
+    # Each tool only notes its arguments. Docker fails, as it does if the smoke test fails.
+    tools = "rustup", "python", "maturin", "twine", "abi3audit", "docker"
+    for tool in tmp_path / "scripts/setup", *(programs / it for it in tools):
+        code = 7 if tool.name == "docker" else 0
+        tool.write_text(f'#!/bin/sh\necho "{tool.name} $*" >>calls\nexit {code}\n')
+        tool.chmod(0o755)
+    assert subprocess.call([tmp_path / "scripts/package", "musl-wheel"]) == 7
+    calls = dict(it.split(" ", 1) for it in (tmp_path / "calls").read_text().splitlines())
+    target = f"{platform.machine()}-unknown-linux-musl"
+    assert calls["rustup"] == f"target add {target}"
+    assert calls["maturin"].endswith(f"--target {target} --compatibility musllinux_1_2")
+    assert "-alpine python scripts/lib/smoke.py " in calls["docker"]
+    assert not (tmp_path / "dist").exists()

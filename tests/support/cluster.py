@@ -11,6 +11,7 @@ import re
 import select
 import signal
 import subprocess
+import sys
 from typing import TYPE_CHECKING, Any
 
 from support.paths import CLASSES, CONCOORD
@@ -62,7 +63,10 @@ class Cluster(contextlib.ExitStack):
     ) -> None:
         super().__init__()
         self.folder, self.options, self.program = folder, options, program
-        high, low = (os.getpid() & 0xFFFF).to_bytes(2, "big")
+        # Only Linux has all addresses of loopback. Elsewhere, give it those of 127.0.0.0/24, and
+        # run the tests in one process.
+        subnet = os.getpid() & 0xFFFF if sys.platform == "linux" else 0
+        high, low = subnet.to_bytes(2, "big")
         self.host = f"127.{high}.{low}.{next(_HOSTS)}"
         self.addresses = [f"{self.host}:{14000 + n}" for n in range(size)]
         self.environment = {"CONCOORD_KEY_FILE": str(folder / "key")} if folder else {}

@@ -529,6 +529,8 @@ class Store:
         self.read: list[bytes] = []
         """The keys of all records that the worker has read."""
         self.requests = 0
+        self.listed_keys = 0
+        """How many keys the worker has read from ranges."""
         self.failure: str | None = None
         self.secret = b""
         """The secret of the cluster. With none, random numbers are those of version 3."""
@@ -570,12 +572,15 @@ class Store:
             else:  # release 2.1 sends a prefix and a start
                 keys = sorted(key for key in table if key.startswith(first) and key >= second)
             parts = [text(key) for key in keys[:count]]
+            self.listed_keys += len(parts)
         return varint(len(parts)) + b"".join(parts)
 
 
 def start_as_a_replica_does(command: list[str], env: dict[str, str], **options) -> subprocess.Popen:
     """Start a worker with fixed hashes and addresses, which saves its restart."""
     fixed = {"PYTHONHASHSEED": "0", "TZ": "UTC", "LC_ALL": "C.UTF-8"}
+    if sys.platform != "linux":
+        return subprocess.Popen(command, env=env | fixed, **options)
     personality = ctypes.CDLL(None).personality
     before = personality(ADDR_NO_RANDOMIZE)
     try:
