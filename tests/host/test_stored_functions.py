@@ -178,3 +178,33 @@ def test_lambda_follows_its_class_to_another_module(site: Site):
     assert upgrade.returncode == 0, errors
     with concoord.connect(site.address()) as shop:
         assert shop.count("a") == 2
+
+
+PRIVATE = """
+_Board__bonus = 10
+
+class Board:
+    class _Row:
+        def __init__(self):
+            self.__rank = 2
+            self.key = lambda row: row.__rank
+
+    def keep(self):
+        self.__rank = 1
+        self.row = self._Row()
+        self.key = lambda __it, *, __by=3: __it.__rank * __by + __bonus + len(__it.__dict__)
+
+    def keys(self):
+        return [self.key(self), self.row.key(self.row)]
+"""
+
+
+def test_lambda_with_private_names_is_stored_from_version_5_on(tmp_path):
+    (tmp_path / "board.py").write_text(PRIVATE)
+    with WorkerProcess("board.Board", folder=tmp_path, version=4) as worker:
+        worker.call("keep")
+        assert isinstance(worker.checkpoint(), Raised)
+        worker.version = 5
+        for _ in range(2):
+            reopen(worker)
+            assert worker.call("keys") == [16, 2]

@@ -120,6 +120,16 @@ class Rules:
     """An operator can replace the values at paths in an object, with `concoord.edit`."""
     has_field_searches: bool = True
     """Searches have what release 2.4 adds, such as `fields=`, and a class in place of an index."""
+    opens_loaded_libraries: bool = True
+    """A method may open a loaded library with `ctypes`, as scikit-learn does."""
+    limits_openmp: bool = True
+    """OpenMP and joblib use one thread, unless the operator has set a number."""
+    refuses_negative_draws: bool = True
+    """`os.urandom` and `random.randbytes` raise `ValueError` for a negative size."""
+    stores_private_names: bool = True
+    """A lambda in a class can be stored even if it uses a name such as `__rank`."""
+    limits_unsendable_items: bool = True
+    """The items of an iterator that can't be encoded count with the size of their pickles."""
 
 
 LATEST = Rules()
@@ -132,6 +142,11 @@ VERSION_4 = dataclasses.replace(
     explains_waiting_removal=False,
     has_edits=False,
     has_field_searches=False,
+    opens_loaded_libraries=False,
+    limits_openmp=False,
+    refuses_negative_draws=False,
+    stores_private_names=False,
+    limits_unsendable_items=False,
 )
 VERSION_3 = dataclasses.replace(
     VERSION_4,

@@ -1,11 +1,12 @@
-"""Limits BLAS, the library that multiplies matrices for numpy and scipy, to one thread.
+"""Limits BLAS and OpenMP to one thread.
 
-BLAS rounds differently with different numbers of threads, and by default it starts one thread per
-processor. So replicas on different hosts could get different results.
+BLAS multiplies matrices for numpy and scipy, and OpenMP runs the loops of scikit-learn. Both round
+differently with different numbers of threads, and by default they start one thread per processor.
+So replicas on different hosts could get different results.
 
-An environment variable would not work here. BLAS reads it only when the library is loaded, and the
+An environment variable would not work here. A library reads it only when it is loaded, and the
 worker does not know the cluster version yet at that time. So the worker calls the function that
-sets the number of threads, in each BLAS library that an extension module has loaded.
+sets the number of threads, in each such library that an extension module has loaded.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from concoord._host.code.fingerprint import is_compared
 
 
 class Kind(NamedTuple):
-    """An implementation of BLAS, with the names of its functions that set and get the threads."""
+    """A kind of library, with the names of its functions that set and get the threads."""
 
     setter: str
     getter: str
@@ -30,13 +31,13 @@ class Kind(NamedTuple):
 
 
 class Library(NamedTuple):
-    """A loaded BLAS library that the worker has limited to one thread."""
+    """A loaded library that the worker has limited to one thread."""
 
     set_threads: Any
     threads_before: int
 
 
-KINDS = [
+BLAS_KINDS = [
     *(
         Kind(
             f"{prefix}openblas_set_num_threads{suffix}",
@@ -54,26 +55,30 @@ KINDS = [
     ),
 ]
 
+OPENMP = Kind("omp_set_num_threads", "omp_get_max_threads", ("OMP_NUM_THREADS",))
+
 _limited: dict[int | None, Library] = {}
 """The libraries that are limited to one thread, keyed by the address of `set_threads`."""
 
 
 def follow_rules() -> None:
-    """Limit each loaded BLAS library to one thread, if the cluster version asks for that.
+    """Limit those loaded libraries to one thread for which the cluster version asks for that.
 
-    Otherwise give the libraries their earlier numbers of threads back.
+    The other libraries get their earlier numbers of threads back.
     """
-    if rules.current.limits_blas:
-        for module in list(sys.modules.values()):
-            limit_for(module)
-        return
     for library in _limited.values():
         library.set_threads(library.threads_before)
     _limited.clear()
+    for module in list(sys.modules.values()):
+        limit_for(module)
+    if rules.current.limits_openmp:
+        # scikit-learn asks joblib for the number of cores. Without this variable, joblib would try
+        # to run `lscpu`, which a method may not do, and would then print a warning.
+        os.environ.setdefault("LOKY_MAX_CPU_COUNT", "1")
 
 
 def limit_for(module: Any) -> None:
-    """Limit the BLAS libraries that a module is linked with to one thread.
+    """Limit the libraries that a module is linked with to one thread.
 
     This does nothing unless the cluster version asks for that limit.
     """
@@ -86,7 +91,7 @@ def limit_for(module: Any) -> None:
         handle = ctypes.CDLL(module.__spec__.origin, os.RTLD_NOLOAD)
     except (ImportError, OSError):
         return
-    for kind in KINDS:
+    for kind in [*BLAS_KINDS, OPENMP] if rules.current.limits_openmp else BLAS_KINDS:
         is_chosen = any(map(os.environ.get, kind.variables))
         if is_chosen or not hasattr(handle, kind.setter) or not hasattr(handle, kind.getter):
             continue

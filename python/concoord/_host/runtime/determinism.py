@@ -91,13 +91,22 @@ class Draws:
         self.taken += 1
         if self.step is not None:
             self.reset(f"entry {_index}: {self.step}".encode())
-        while len(self._buffer) < size:
-            self._key = self._key or hashlib.blake2b(self._seed, key=self.secret).digest()
-            block = self._count.to_bytes(8, "little")
-            self._buffer += hashlib.blake2b(block, key=self._key).digest()
-            self._count += 1
+        if len(self._buffer) < size:
+            self._fill(size)
+        elif size < 0 and rules.current.refuses_negative_draws:
+            raise ValueError("negative argument not allowed")
         taken, self._buffer = self._buffer[:size], self._buffer[size:]
         return taken
+
+    def _fill(self, size: int) -> None:
+        """Extend the buffer to at least `size` bytes."""
+        self._key = self._key or hashlib.blake2b(self._seed, key=self.secret).digest()
+        buffer = bytearray(self._buffer)
+        while len(buffer) < size:
+            block = self._count.to_bytes(8, "little")
+            buffer += hashlib.blake2b(block, key=self._key).digest()
+            self._count += 1
+        self._buffer = bytes(buffer)
 
     def count(self) -> int:
         """Return a small number that is greater than the last one since the seed."""
@@ -341,8 +350,26 @@ def _audit(event: str, arguments: tuple[Any, ...]) -> None:
         flags = arguments[2]
         if isinstance(flags, int) and flags & (os.O_WRONLY | os.O_RDWR | os.O_CREAT):
             _refuse(f"open {arguments[0]!r} for writing")
-    elif event.startswith(_REFUSED_EVENTS) and event not in _HARMLESS_EVENTS:
+    elif event.startswith(_REFUSED_EVENTS) and not _is_harmless(event, arguments):
         _refuse(f"do this ({event})")
+
+
+def _is_harmless(event: str, arguments: tuple[Any, ...]) -> bool:
+    if event == "ctypes.dlopen" and rules.current.opens_loaded_libraries:
+        return _is_loaded(arguments[0])
+    return event in _HARMLESS_EVENTS
+
+
+def _is_loaded(library: str | None) -> bool:
+    """Return whether this process has loaded a library. Opening it again then runs no code."""
+    import ctypes
+
+    try:
+        with unguarded():
+            ctypes.CDLL(library, os.RTLD_NOLOAD)
+    except OSError:
+        return False
+    return True
 
 
 def _refuse_proxy() -> None:

@@ -21,6 +21,7 @@ import sys
 from types import CodeType, FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any
 
+from concoord._base import rules
 from concoord._host.code.fingerprint import is_standard
 from concoord._host.runtime import determinism
 
@@ -32,6 +33,9 @@ STORED = "<stored> "
 
 _SIGNATURE_FLAGS = inspect.CO_VARARGS | inspect.CO_VARKEYWORDS | inspect.CO_GENERATOR
 _CACHED_MAX = 4096
+
+_NAME_FIELDS: dict[type, str] = {ast.Name: "id", ast.Attribute: "attr", ast.arg: "arg"}
+"""The nodes in a lambda whose private names Python mangles, each with the field for its name."""
 
 
 def reduce(value: Any) -> Any:
@@ -94,17 +98,19 @@ def _text_of(function: FunctionType) -> str | None:
     # releases of these, and so different source text.
     if module.__name__.partition(".")[0] == "concoord" or is_standard(code.co_filename):
         return None
-    return _find_text(module, code.co_filename, code)
+    return _find_text(module, code.co_filename, code, rules.current.stores_private_names)
 
 
 @functools.lru_cache(_CACHED_MAX)
-def _find_text(module: ModuleType, file: str, code: CodeType) -> str | None:
+def _find_text(module: ModuleType, file: str, code: CodeType, mangles: bool) -> str | None:
     """Find the source text of a lambda's code object, or return `None`.
 
     A line may have several lambdas, and Python 3.10 records no columns. So this compiles each
     lambda on that line, and compares the result with `code`.
     """
     tree = ast.parse(_source(module, file))
+    if mangles:
+        _mangle_private_names(tree)
     # Compile each candidate together with the module's imports, because Python compiles
     # `name.method()` differently if `name` was imported.
     imports = list(_imports_in(tree))
@@ -127,6 +133,22 @@ def _source(module: ModuleType, file: str) -> str:
     if read and getattr(module.__loader__, "path", None) == file:
         return read(module.__loader__.name) or ""  # type: ignore[union-attr]
     return "".join(linecache.getlines(file))
+
+
+def _mangle_private_names(tree: ast.Module) -> None:
+    """Rename `__rank` in the class `Row` to `_Row__rank`, as Python's compiler does.
+
+    The text of a lambda then has the same meaning outside of its class.
+    """
+    classes = [it for it in ast.walk(tree) if isinstance(it, ast.ClassDef)]
+    # The innermost class gives the prefix, so inner classes come first.
+    for cls in reversed(classes):
+        prefix = "_" + cls.name.lstrip("_")
+        for node in (it for statement in cls.body for it in ast.walk(statement)):
+            field = _NAME_FIELDS.get(type(node))
+            name = getattr(node, field) if field else ""
+            if field and prefix != "_" and name.startswith("__") and not name.endswith("__"):
+                setattr(node, field, prefix + name)
 
 
 def _imports_in(scope: ast.AST) -> Iterator[ast.stmt]:
