@@ -8,6 +8,7 @@
 
 mod backlog;
 mod changed;
+mod condition_cache;
 pub(crate) mod freeing;
 pub(crate) mod headers;
 pub(crate) mod index_entries;

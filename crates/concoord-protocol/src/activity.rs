@@ -51,12 +51,23 @@ pub struct WorkerReport {
     pub timers: RunTime,
     /// For how long the worker had work of any kind.
     pub busy: Duration,
-    /// The first units that were slow, with their times.
-    pub slow: Vec<(Unit, Duration)>,
+    /// The first units that were slow.
+    pub slow: Vec<SlowUnit>,
     /// How many objects have failed timers now.
     pub failed_timers: u64,
     /// The part of `busy` that went into steps, which all replicas run. Loading objects does not count.
     pub stepping: Duration,
+}
+
+/// A unit that has kept other calls waiting.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlowUnit {
+    /// The unit.
+    pub unit: Unit,
+    /// How long the unit has run.
+    pub time: Duration,
+    /// If the unit has saved or copied an object that is worth splitting: the size of its record.
+    pub object_bytes: Option<u64>,
 }
 
 /// What the workers of a replica do, and have done since its start.

@@ -9,10 +9,12 @@ from __future__ import annotations
 import collections.abc
 import functools
 import io
+import pickle
 import types
 import weakref
 from typing import Any
 
+from concoord._base import rules
 from concoord._concoord import encode_within
 from concoord._values.lazy_dicts import LAZY_DICTS
 from concoord.exception import ResultTooLargeError, TooLargeError
@@ -25,6 +27,9 @@ OTHER_BYTES = 64
 
 Such an item is no error here, since calls between hosted objects copy their values with pickle.
 """
+
+PICKLED_BYTES_MAX = 64 << 20
+"""The size limit for the pickles of all items of an iterator that can't be encoded."""
 
 MAPPING_VIEWS = (types.MappingProxyType,)
 BUILT_IN_VIEWS: tuple[type[Any], ...] = (type({}.keys()), type({}.values()), type({}.items()))
@@ -109,6 +114,9 @@ def drained(items: Any, error: type[Exception]) -> list[Any]:
     """Return the items of an iterable. Raise `error` as soon as they exceed `BYTES_MAX`."""
     found = []
     room = BYTES_MAX
+    pickled = _ByteCounter()
+    # One pickler takes all items, so that a part which they share counts once.
+    pickler = pickle.Pickler(pickled, protocol=5)
     for item in items:
         # Small items are estimated, not encoded, so an endless iterator reaches the limit quickly.
         if item is None or type(item) is bool:
@@ -117,9 +125,13 @@ def drained(items: Any, error: type[Exception]) -> list[Any]:
             room -= 1 + item.bit_length() // 8
         elif type(item) is str:
             room -= 1 + len(item)
+        elif (size := _encoded_size(item, room)) is not None:
+            room -= size
         else:
-            room -= _size(item, room)
-        if room < 0:
+            room -= OTHER_BYTES
+            if rules.current.limits_unsendable_items:
+                _try_to_pickle(item, pickler)
+        if room < 0 or pickled.total > PICKLED_BYTES_MAX:
             raise error("the items of an iterator may take at most 4 MiB: send them in parts")
         found.append(item)
     return found
@@ -130,11 +142,30 @@ def as_argument(value: Any) -> Any:
     return drained(value, TooLargeError) if is_iterator(value) else value
 
 
-def _size(item: Any, room: int) -> int:
+class _ByteCounter:
+    """A file that only counts the bytes that are written to it."""
+
+    total = 0
+
+    def write(self, data: Any) -> None:
+        self.total += memoryview(data).nbytes
+
+
+def _try_to_pickle(item: Any, pickler: pickle.Pickler) -> None:
+    try:
+        pickler.dump(item)
+    except MemoryError:
+        raise
+    except Exception:  # noqa: S110 - the code that copies or sends the items reports the error
+        pass
+
+
+def _encoded_size(item: Any, room: int) -> int | None:
+    """Return the size of an item, or more than `room`. Return `None` if it can't be encoded."""
     try:
         encoded = encode_within(item, room)
     except (TypeError, ValueError):
-        return OTHER_BYTES
+        return None
     return room + 1 if encoded is None else len(encoded)
 
 

@@ -10,6 +10,7 @@ use concoord_core::format::snapshot_file::Writer;
 use concoord_protocol::message::{
     AdminResponse, Answer, Request, SnapshotHeader, SnapshotMetadata,
 };
+use concoord_server::observe::escape;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::exit::{Exit, Failure};
@@ -56,9 +57,9 @@ pub(crate) fn request_backup<W: Write>(
         match connection.receive(timeout).map_err(broken)? {
             Answer::Backup(metadata, header) => break (metadata, header),
             Answer::Admin(AdminResponse::Refused(reason)) => {
-                return Err(Failure::new(Exit::Refused, reason));
+                return Err(Failure::new(Exit::Refused, escape::line(&reason)));
             }
-            Answer::NoBackup(reason) => return Err(Failure::failed(reason)),
+            Answer::NoBackup(reason) => return Err(Failure::failed(escape::line(&reason))),
             _ => {}
         }
     };
@@ -73,7 +74,7 @@ pub(crate) fn request_backup<W: Write>(
     while progress.position() < bytes {
         let part = match connection.receive(timeout).map_err(broken)? {
             Answer::Part(part) => part,
-            Answer::NoBackup(reason) => return Err(Failure::failed(reason)),
+            Answer::NoBackup(reason) => return Err(Failure::failed(escape::line(&reason))),
             _ => continue,
         };
         writer.push(&part).map_err(unwritten)?;

@@ -102,9 +102,8 @@ impl Activity {
         });
     }
 
-    /// Shows the replica that a timer, a hook or the saving of an object is running, and starts to
-    /// measure its run time. The unit gets the next place (position number) in its step, and a new
-    /// time limit.
+    /// Shows the replica that a timer or a hook is running, and starts to measure its run time. The
+    /// unit gets the next place (position number) in its step, and a new time limit.
     pub(crate) fn begin_next(&self, kind: UnitKind, key: &Key, method: &str) {
         self.0.with(|state| {
             state.mark_next(kind, key, method);
@@ -191,12 +190,12 @@ impl Activity {
         });
     }
 
-    /// Notes how long a savepoint took to copy an object. The next report to the replica names the
-    /// object if that was slow.
-    pub(crate) fn add_undo(&self, key: &Key, time: Duration) {
+    /// Notes how long it took to save an object, or to copy it for an undo. `bytes` is the size of
+    /// the object's record. The next report to the replica names the object if that was slow.
+    pub(crate) fn add_copy(&self, kind: UnitKind, key: &Key, bytes: usize, time: Duration) {
         self.0.with(|state| {
             if state.page.is_some() {
-                state.times.add_undo(key, time);
+                state.times.add_copy(kind, key, bytes, time);
             }
         });
     }

@@ -12,14 +12,15 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use concoord_store::KeyRange;
-use foldhash::HashSet;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 
+use super::condition_cache::{Condition, Matches};
 use super::keys;
 use super::records::Records;
 use crate::base::classes::{Class, Index};
@@ -301,30 +302,54 @@ impl<'a> Search<'a> {
         {
             return Ok(Test::Lookup { index, prefixes: &filter.prefixes, positions });
         }
-        let mut names = HashSet::default();
-        for prefix in &filter.prefixes {
-            let mut range = range_of(prefix);
+        Ok(Test::Among(self.list_matches(index, filter)?))
+    }
+
+    /// Returns the objects that match a filter. Their keys count as visited even if they come from
+    /// the cache, because another replica may have to read them.
+    fn list_matches(&mut self, index: &Index, filter: &Filter) -> PyResult<Arc<Matches>> {
+        let key_of = |sort_keys: &[u8]| keys::index_entry(&index.name, sort_keys, "");
+        let condition = Condition {
+            table: self.class.name.to_string(),
+            index_prefix: key_of(b""),
+            prefixes: filter.prefixes.iter().map(|prefix| key_of(prefix)).collect(),
+        };
+        if let Some(matches) = self.records.cached_matches(&condition) {
+            self.visit(matches.key_count)?;
+            return Ok(matches);
+        }
+        let mut matches = Matches::default();
+        for prefix in &condition.prefixes {
+            let mut range = KeyRange::with_prefix(prefix, b"");
             loop {
                 let page = self.records.keys_in(&self.class.name, &range, BATCH_MAX);
-                self.visited += page.len();
-                if self.visited > VISITED_MAX {
-                    return Err(too_many());
-                }
-                let name_in =
-                    |key: &Bytes| key.slice_ref(keys::split_entry(index, key).name.as_bytes());
-                names.extend(page.iter().map(name_in));
+                self.visit(page.len())?;
+                matches.key_count += page.len();
+                let names = page.iter().map(|key| keys::split_entry(index, key).name);
+                matches.names.extend(names.map(|name| name.as_bytes().into()));
                 let Some(last) = page.get(BATCH_MAX - 1) else { break };
                 range.continue_after(last);
             }
         }
-        Ok(Test::Among(names))
+        let matches = Arc::new(matches);
+        // A narrow condition costs no more than the page, and would only displace broad ones.
+        if matches.key_count > BATCH_MAX {
+            self.records.cache_matches(condition, Arc::clone(&matches));
+        }
+        Ok(matches)
+    }
+
+    /// Counts keys as visited, and fails beyond [`VISITED_MAX`].
+    fn visit(&mut self, count: usize) -> PyResult<()> {
+        self.visited += count;
+        if self.visited > VISITED_MAX { Err(too_many()) } else { Ok(()) }
     }
 
     fn keep_passing(&mut self, test: &Test<'_>, mut batch: Vec<Entry>) -> Vec<Entry> {
         match test {
-            Test::Among(names) => {
+            Test::Among(matches) => {
                 batch.retain(|it| {
-                    names.contains(keys::split_entry(self.index, &it.key).name.as_bytes())
+                    matches.names.contains(keys::split_entry(self.index, &it.key).name.as_bytes())
                 });
             }
             Test::Lookup { index, prefixes, positions } => {
@@ -392,8 +417,8 @@ enum Test<'a> {
     /// Builds the key that the object would have in the filter's index, and looks it up. This works
     /// only if the searched entry contains all remaining attributes of that index.
     Lookup { index: &'a Index, prefixes: &'a [PyBackedBytes], positions: &'a [usize] },
-    /// Checks the object's name against this set: the names of all objects that match the filter.
-    Among(HashSet<Bytes>),
+    /// Checks the object's name against the names of all objects that match the filter.
+    Among(Arc<Matches>),
 }
 
 impl Test<'_> {

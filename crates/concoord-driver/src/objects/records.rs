@@ -13,6 +13,7 @@ use concoord_store::{KeyRange, NamedChanges, Overlay, Replaced, Skipped, Source,
 use foldhash::HashMap;
 use postcard::ser_flavors::Size;
 
+use super::condition_cache::{Condition, ConditionCache, Matches};
 use super::keys;
 use super::record_cache::{RecordCache, bytes_of};
 use crate::base::classes::Class;
@@ -21,7 +22,8 @@ use crate::python::cells::Exclusive;
 
 const PAGE_KEYS: usize = 4096;
 
-/// The cached ranges of keys may take the cache's limit divided by this number.
+/// The cached ranges of keys may take the cache's limit divided by this number. So may the cached
+/// conditions of searches.
 const KEYS_DIVISOR: usize = 8;
 
 /// A step notes at most this many objects that it had to read with a separate request. That is
@@ -61,6 +63,7 @@ struct State {
     overlay: Overlay<Store>,
     limit: CacheLimit,
     cache: RecordCache,
+    conditions: ConditionCache,
     /// The records that were read ahead for the running request. `None` means that the store has no
     /// such record.
     fetched: HashMap<RecordId, Option<Versioned>>,
@@ -106,6 +109,7 @@ impl Records {
         self.0.with(|state| {
             state.overlay.reset();
             state.cache = RecordCache::new(state.limit);
+            state.conditions.clear();
             state.fetched.clear();
             state.read_alone.clear();
         });
@@ -116,7 +120,9 @@ impl Records {
     }
 
     pub(super) fn cached_bytes(&self) -> usize {
-        self.0.with(|state| state.cache.bytes() + state.overlay.known_bytes())
+        self.0.with(|state| {
+            state.cache.bytes() + state.overlay.known_bytes() + state.conditions.bytes()
+        })
     }
 
     pub(crate) fn get(&self, class: &Class, key: Bytes) -> Option<Versioned> {
@@ -223,6 +229,15 @@ impl Records {
         self.0.with(|state| or_exit(state.overlay.has(table, keys)))
     }
 
+    /// Returns the matches that were cached for a condition, unless its index has changed since.
+    pub(super) fn cached_matches(&self, condition: &Condition) -> Option<Arc<Matches>> {
+        self.0.with(|state| state.conditions.get(condition))
+    }
+
+    pub(super) fn cache_matches(&self, condition: Condition, matches: Arc<Matches>) {
+        self.0.with(|state| state.conditions.add(condition, matches));
+    }
+
     /// Reads records directly from the store, ignoring the worker's changes that the store does not
     /// have yet.
     pub(crate) fn get_stored(&self, table: &str, keys: &[Bytes]) -> Vec<Option<Versioned>> {
@@ -269,6 +284,7 @@ impl Records {
         self.0.with(|state| {
             for Change { class, key, replaced } in state.undo_log.drain(position..).rev() {
                 state.cache.set(class.number, &key, None);
+                state.conditions.invalidate(&class.name, &key);
                 state.overlay.undo(&class.name, key, replaced);
             }
         });
@@ -332,6 +348,7 @@ impl State {
             overlay: Overlay::new(store).remembering(bytes_of(limit) / KEYS_DIVISOR),
             limit,
             cache: RecordCache::new(limit),
+            conditions: ConditionCache::new(bytes_of(limit) / KEYS_DIVISOR),
             fetched: HashMap::default(),
             read_alone: Vec::new(),
             savepoints: 0,
@@ -349,6 +366,7 @@ impl State {
             self.fetched.remove(&RecordId { class: class.number, key: key.clone() });
         }
         self.cache.set(class.number, &key, record.as_ref());
+        self.conditions.invalidate(&class.name, &key);
         self.overlay.set(&class.name, key, record)
     }
 }

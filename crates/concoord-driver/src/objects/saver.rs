@@ -225,20 +225,25 @@ impl Saver {
         let mut first_failure = Ok(());
         let mut resident = Vec::new();
         for object in objects.changed().take_all() {
-            activity.begin_next(UnitKind::Saving, &object.key, "");
+            activity.begin_next_unmeasured(UnitKind::Saving, &object.key, "");
             if activity.verdict().is_some() {
                 let version = object.version();
                 let until_ms = clock_ms + HUNG_MS;
                 self.hung.push(Hung { object: Arc::clone(&object), version, until_ms });
             }
+            let object_start = Instant::now();
             let saved = self.save(py, objects, &object)?;
+            let bytes = saved.as_ref().map_or_else(|_| object.size().bytes, |bytes| *bytes);
+            activity.add_copy(UnitKind::Saving, &object.key, bytes, object_start.elapsed());
             activity.end_unit();
             if saved.is_err() {
                 objects.changed().add(&object);
                 objects.wait_indexes().update(py, &object)?;
                 self.unsaved.push(Arc::clone(&object));
             }
-            first_failure = first_failure.and(saved);
+            if first_failure.is_ok() {
+                first_failure = saved.map(drop);
+            }
             if objects.cache().is_resident(&object.key) {
                 resident.push(object.key.clone());
             }
@@ -316,17 +321,18 @@ impl Saver {
         }
     }
 
+    /// Saves an object, or leaves it to the forked process. Returns the size of its latest record.
     fn save(
         &mut self,
         py: Python<'_>,
         objects: &Objects,
         object: &Arc<Object>,
-    ) -> PyResult<Result<(), Unsaved>> {
+    ) -> PyResult<Result<usize, Unsaved>> {
         let key = &object.key;
         if object.size().is_large {
             self.large.push(Arc::clone(object));
-        } else if save_data_only(py, objects, object, VALUES_MAX)?.is_some() {
-            return Ok(Ok(()));
+        } else if let Some(bytes) = save_data_only(py, objects, object, VALUES_MAX)? {
+            return Ok(Ok(bytes));
         } else if let Some(hung) = self.hung_in_class_of(key) {
             let reason = format!("pickling {} hangs: change or remove it", hung.described(py));
             return Ok(Err(Unsaved::Failed(reason)));
@@ -340,7 +346,7 @@ impl Saver {
         }
         objects.types().add_unknown(&key.class);
         objects.wait_indexes().update(py, object)?;
-        Ok(Ok(()))
+        Ok(Ok(object.size().bytes))
     }
 
     fn hung_in_class_of(&self, key: &Key) -> Option<&Key> {

@@ -19,6 +19,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use concoord_protocol::unit::UnitKind;
 use pyo3::exceptions::{PyException, PyTypeError};
 use pyo3::prelude::*;
 
@@ -140,7 +141,7 @@ pub(crate) fn prepare(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> 
     object.check_loaded()?;
     let start = Instant::now();
     let image = take_image(py, runner, object).map_err(|it| no_image(py, runner, object, it))?;
-    runner.activity.add_undo(&object.key, start.elapsed());
+    runner.activity.add_copy(UnitKind::Undo, &object.key, object.size().bytes, start.elapsed());
     runner.savepoints.add(object.key.clone(), image);
     Ok(())
 }

@@ -4,8 +4,9 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use concoord_protocol::activity::{RunTime, WorkerReport};
-use concoord_protocol::unit::{Mark, MethodName, Unit, UnitKind};
+use concoord_protocol::activity::{RunTime, SlowUnit, WorkerReport};
+use concoord_protocol::quota::Size;
+use concoord_protocol::unit::{Mark, MethodName, Unit};
 
 /// Further methods are not listed. A class may make up the names of its timers' methods.
 const METHODS_MAX: usize = 1000;
@@ -33,7 +34,7 @@ pub(crate) struct Statistics {
 impl Statistics {
     pub(super) fn add(&mut self, report: &WorkerReport) {
         report.methods.iter().for_each(|(method, time)| self.add_time(method, *time));
-        report.slow.iter().for_each(|(unit, time)| self.log(unit, *time));
+        report.slow.iter().for_each(|slow| self.log(slow));
         self.busy += report.busy;
         self.running = None;
         self.failed_timers = report.failed_timers;
@@ -66,18 +67,14 @@ impl Statistics {
         }
     }
 
-    fn log(&mut self, unit: &Unit, time: Duration) {
+    fn log(&mut self, SlowUnit { unit, time, object_bytes }: &SlowUnit) {
         self.lines.retain(|_, (start, _)| start.elapsed() < LINES_INTERVAL);
         let (_, count) =
             self.lines.entry(unit.method_name()).or_insert_with(|| (Instant::now(), 0));
         *count += 1;
-        let is_large = matches!(unit.kind, UnitKind::Saving | UnitKind::Undo);
-        let advice = if is_large {
-            ". If the object is large, split it into smaller objects. Otherwise the host was \
-             probably overloaded"
-        } else {
-            ""
-        };
+        let advice = object_bytes.map_or_else(String::new, |bytes| {
+            format!(". The object takes {}: split it into smaller objects", Size(bytes))
+        });
         let limit =
             if *count == LINES_MAX { " (no further such line for up to a minute)" } else { "" };
         if *count <= LINES_MAX {

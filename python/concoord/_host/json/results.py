@@ -12,7 +12,7 @@ from typing import Any
 from concoord._concoord import encode_quietly
 from concoord._host.json import models
 from concoord._host.json.shape import SINGLE
-from concoord._values import common, iterators
+from concoord._values import arrays, common, iterators
 from concoord._values.kinds import attributes_of, is_named_tuple
 from concoord._values.own_copies import OwnCopy
 from concoord.exception import ResultTooLargeError
@@ -54,7 +54,10 @@ def _plain(value: Any, depth: int, seen: dict[int, tuple[Any, Any]]) -> Any:
     elif (size := common.least_bytes(value)) is not None:
         if size > iterators.BYTES_MAX:
             raise ResultTooLargeError("the result takes more than 4 MiB")
-        data = _plain(common.data_of(value), depth + 1, seen)
+        data = common.data_of(value)
+        # The lists of an array have only numbers, so only their depth may need a check.
+        if not arrays.is_array(value) or depth + value.ndim > DEPTH_MAX:
+            data = _plain(data, depth + 1, seen)
         # The mark for the object itself shows nothing.
         data = None if data is None else iterators.substitute(value, common.AsJson(data))
     elif cls is dict:

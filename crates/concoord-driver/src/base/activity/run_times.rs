@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use concoord_protocol::activity::{RunTime, WorkerReport};
+use concoord_protocol::activity::{RunTime, SlowUnit, WorkerReport};
 use concoord_protocol::unit::{MethodName, Unit, UnitKind};
 use foldhash::HashMap;
 
@@ -14,7 +14,11 @@ pub(crate) const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 /// A report names at most this many slow units.
 const SLOW_MAX: usize = 16;
 
-/// Copying an object for an undo, or saving it, counts as slow if it takes longer than the
+/// An object is worth splitting if its record has at least this size. If a smaller object takes
+/// long to save or to copy, the cause is a busy host or a hook for pickling.
+const WORTH_SPLITTING_BYTES: usize = 64 << 10;
+
+/// Saving or copying an object that is worth splitting counts as slow if it takes longer than the
 /// threshold for a slow unit divided by this number.
 const OBJECT_DIVISOR: u32 = 10;
 
@@ -75,16 +79,20 @@ impl RunTimes {
         if *kind == UnitKind::Timer {
             self.report.timers.add(run);
         }
-        let limit = if *kind == UnitKind::Saving { self.slow_object() } else { self.slow_unit };
-        if time > limit {
-            self.add_slow(unit.clone(), time);
+        if time > self.slow_unit {
+            self.add_slow(SlowUnit { unit: unit.clone(), time, object_bytes: None });
         }
     }
 
-    pub(super) fn add_undo(&mut self, key: &Key, time: Duration) {
-        if time > self.slow_object() {
-            let unit = Unit { kind: UnitKind::Undo, object: key.object_name(), ..Unit::default() };
-            self.add_slow(unit, time);
+    /// Notes that saving an object, or copying it for an undo, has taken `time`. `bytes` is the size
+    /// of the object's record.
+    pub(super) fn add_copy(&mut self, kind: UnitKind, key: &Key, bytes: usize, time: Duration) {
+        let is_worth_splitting = bytes >= WORTH_SPLITTING_BYTES;
+        let divisor = if is_worth_splitting { OBJECT_DIVISOR } else { 1 };
+        if time > self.slow_unit / divisor {
+            let unit = Unit { kind, object: key.object_name(), ..Unit::default() };
+            let object_bytes = is_worth_splitting.then_some(bytes as u64);
+            self.add_slow(SlowUnit { unit, time, object_bytes });
         }
     }
 
@@ -114,13 +122,9 @@ impl RunTimes {
         report
     }
 
-    fn slow_object(&self) -> Duration {
-        self.slow_unit / OBJECT_DIVISOR
-    }
-
-    fn add_slow(&mut self, unit: Unit, time: Duration) {
+    fn add_slow(&mut self, slow: SlowUnit) {
         if self.report.slow.len() < SLOW_MAX {
-            self.report.slow.push((unit, time));
+            self.report.slow.push(slow);
         }
     }
 }
