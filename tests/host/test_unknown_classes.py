@@ -46,6 +46,17 @@ class Writer:
     name: str
 
 
+@dataclasses.dataclass
+class Author:
+    name: str
+
+
+@dataclasses.dataclass
+class Outline:
+    title: int
+    tags: list[Tag]
+
+
 @dataclasses.dataclass(frozen=True)
 class FrozenWriter:
     name: str
@@ -80,27 +91,53 @@ def post(request):
         yield proxy
 
 
-@pytest.mark.parametrize("cls", [NewDraft, Draft])
-def test_argument_becomes_its_annotated_class(post, cls):
-    post.save(cls(title="t", tags=[NewTag(name="a")]))
+def losing(sent, place=""):
+    """Expect the warning that an instance of this class loses the name of its class."""
+    text = f"{place} gets an instance of \\w+ in place of {__name__}.{sent.__name__}, so"
+    return pytest.warns(ConcoordWarning, match=text)
+
+
+@pytest.mark.parametrize(
+    ("cls", "lost", "place"),
+    [
+        (NewDraft, NewDraft, "the parameter 'draft' of Post.save"),
+        (Draft, NewTag, "a field of Draft"),
+    ],
+)
+def test_argument_becomes_its_annotated_class(post, cls, lost, place):
+    with losing(lost, place):
+        post.save(cls(title="t", tags=[NewTag(name="a")]))
     assert post.shown() == "Draft(title='t', tags=[Tag(name='a')])"
 
 
 def test_argument_of_a_constructor_does_so_too(post):
-    concoord.create(post, NewDraft(title="t"))
+    with losing(NewDraft):
+        concoord.create(post, NewDraft(title="t"))
     assert post.shown() == "Draft(title='t', tags=[])"
+
+
+def test_class_with_the_same_name_in_another_module_gives_no_warning(post):
+    assert post.show(Author("ann")) == repr([blog.Author("ann")])
+
+
+def test_conversion_that_is_not_used_gives_no_warning_of_a_lost_class(post):
+    # The tag fits its annotation, but the title is invalid. So the whole value stays as it is.
+    with pytest.warns(ConcoordWarning) as warned:
+        post.save(Outline(7, [NewTag(name="a")]))
+    assert all("gets a stand-in" in str(it.message) for it in warned)
 
 
 def test_annotations_lead_through_containers_and_unions(post):
     ann = blog.Author("ann")
-    shown = post.show(
-        Writer("ann"),
-        images={ann: [Picture("u"), None]},
-        pair=(Spot(1), blog.Mood.GLAD),
-        bundle={"author": Writer("ann")},
-        one=Writer("ann"),
-        other=NewDraft(title="t"),
-    )
+    with pytest.warns(ConcoordWarning, match="loses its class"):
+        shown = post.show(
+            Writer("ann"),
+            images={ann: [Picture("u"), None]},
+            pair=(Spot(1), blog.Mood.GLAD),
+            bundle={"author": Writer("ann")},
+            one=Writer("ann"),
+            other=NewDraft(title="t"),
+        )
     images = {ann: [blog.Image("u"), None]}
     pair = blog.Place(1), blog.Mood.GLAD
     assert shown == repr([ann, images, pair, {"author": ann}, ann, Draft(title="t")])
@@ -108,7 +145,7 @@ def test_annotations_lead_through_containers_and_unions(post):
 
 def test_argument_that_may_be_a_stored_key_stays_a_stand_in(post):
     with pytest.warns(ConcoordWarning, match="stand-in"):
-        shown = post.show(FrozenWriter("ann"), pair=(Spot(1), Feeling.GLAD))
+        shown = post.show(FrozenWriter("ann"), pair=(blog.Place(1), Feeling.GLAD))
     assert "FrozenWriter" in shown
     assert "Feeling" in shown
 
@@ -163,6 +200,16 @@ def test_validator_of_a_model_may_do_so_with_a_warning(post):
     with pytest.warns(ConcoordWarning, match="a field of Pin breaks its length"):
         post.keep(Pin(digits="1234"))
     assert post.kept().digits == "hash(1234)"
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("version", [4, 5])
+def test_warning_of_a_lost_class_needs_version_5(version, capfd):
+    with WorkerProcess("blog.Post", version=version) as worker:
+        worker.call("save", NewDraft(title="t"))
+        assert worker.call("shown") == "Draft(title='t', tags=[])"
+    # A worker logs each warning that it adds to a reply.
+    assert ("loses its class" in capfd.readouterr().err) == (version == 5)
 
 
 @pytest.mark.heavy

@@ -312,10 +312,18 @@ def test_with_compat_2_1_the_next_attempt_runs_a_step_whose_failure_was_caught(
     assert [it.call_count for it in send.values()] == [2, 1]
 
 
-def test_strict_task_ignores_compat_2_1(jobs, monkeypatch):
+def test_strict_task_keeps_a_caught_failure_with_compat_2_1(jobs, monkeypatch):
     monkeypatch.setenv("CONCOORD_COMPAT", "2.1")
-    with pytest.raises(JobFailedError, match="is final"):
-        deploy(jobs, order([], "raise"), strict_steps=True).start().result()
+    card = flaky(OSError())
+
+    def task(job):
+        with contextlib.suppress(OSError):
+            job.step("card", card)
+        return job.step("debit", debit)
+
+    debit = flaky(OSError())
+    assert deploy(jobs, task, strict_steps=True).start().result() == "paid"
+    assert card.call_count == 1
 
 
 @pytest.mark.parametrize("release", ["", "2.1", "2.2"])

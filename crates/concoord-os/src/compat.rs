@@ -6,13 +6,19 @@ use crate::user_text::variable;
 ///
 /// It changes only which calls they make. Replicas and their workers must not depend on it, since
 /// all of them must compute the same results.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+///
+/// A release includes the later ones: `compat <= Compat::V2_2` asks for the behaviour of 2.2.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Compat {
     /// Behave as release 2.0.
     V2_0,
-    /// Behave as release 2.1 and later ones. Only the Python package tells those apart.
-    #[default]
+    /// Behave as release 2.1.
     V2_1,
+    /// Behave as release 2.2.
+    V2_2,
+    /// Behave as this release.
+    #[default]
+    Latest,
 }
 
 impl Compat {
@@ -26,9 +32,12 @@ impl Compat {
     pub fn from_env() -> Result<Self, String> {
         match variable(Self::VARIABLE).as_deref() {
             Some("2.0") => Ok(Self::V2_0),
-            None | Some("2.1" | "2.2") => Ok(Self::V2_1),
+            Some("2.1") => Ok(Self::V2_1),
+            Some("2.2") => Ok(Self::V2_2),
+            None => Ok(Self::Latest),
             Some(other) => Err(format!(
-                "{}={other:?} is not valid: write 2.0 for the behaviour of that release, or unset it",
+                "{}={other:?} is not valid: write 2.0, 2.1 or 2.2 for the behaviour of that release, \
+                 or unset it",
                 Self::VARIABLE
             )),
         }

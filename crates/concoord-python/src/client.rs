@@ -30,6 +30,7 @@ use concoord_convert::interface::{self, InterfaceTuple};
 use concoord_convert::value::{Receiver, encode_arguments, to_python};
 use concoord_core::builtin::map;
 use concoord_driver::check_client_is_allowed;
+use concoord_os::Compat;
 use concoord_protocol::builtin::{self, Declaration};
 use concoord_protocol::classes::Interfaces;
 use concoord_protocol::code::Code;
@@ -45,6 +46,7 @@ use self::durations::{in_seconds, warn_of_misplaced_timeout};
 use self::exceptions::to_exception;
 use self::gather::Gather;
 use self::sent_calls::SentCalls;
+use crate::compat;
 
 /// A call's method, arguments and keyword arguments.
 type CallTuple<'py> = (Bound<'py, PyString>, Bound<'py, PyTuple>, Option<Bound<'py, PyDict>>);
@@ -66,6 +68,8 @@ pub(crate) struct Client {
     #[pyo3(get)]
     timeout: f64,
     pub(crate) object: ObjectName,
+    /// The cluster's default class, if `object` names no class and the replicas have described it.
+    described_class: OnceLock<String>,
     guard: Option<Guard>,
     creation: Option<Creation>,
     /// The number that identifies the caller to the cluster, if the caller is not the calling
@@ -429,7 +433,11 @@ impl Client {
     fn interface(&self, py: Python<'_>) -> PyResult<InterfaceTuple> {
         check_client_is_allowed(py)?;
         let interface = py.detach(|| self.client.interface());
-        interface.map(|it| interface::to_python(&it)).map_err(|error| to_exception(py, &error))
+        let interface = interface.map_err(|error| to_exception(py, &error))?;
+        if self.object.class.is_empty() {
+            self.described_class.get_or_init(|| interface.class.clone());
+        }
+        Ok(interface::to_python(&interface))
     }
 
     /// Asks the replicas for the default class, which is used by proxies that name no class.
@@ -526,6 +534,7 @@ impl Client {
             bootstrap,
             timeout,
             object: ObjectName { class, name: name.into() },
+            described_class: OnceLock::new(),
             guard: None,
             creation: None,
             thread: None,
@@ -608,7 +617,11 @@ impl Client {
         let given = self.with_listed_defaults(method, Arguments { args, kwargs })?;
         let Arguments { args, kwargs } = given;
         let name = |index| self.argument_name(method, index);
-        encode_arguments(&args, kwargs.as_ref(), Receiver::Cluster, name)
+        // A built-in object converts no argument, and would store the mark.
+        let keeps_classes = !self.is_built_in() && compat::from_env()? <= Compat::V2_2;
+        let receiver =
+            if keeps_classes { Receiver::ClusterKeepingClasses } else { Receiver::Cluster };
+        encode_arguments(&args, kwargs.as_ref(), receiver, name)
     }
 
     /// For a call of a `Map`, adds to each key which of its fields have their default values. The
@@ -657,6 +670,7 @@ impl Client {
             bootstrap: self.bootstrap.clone(),
             timeout: self.timeout,
             object: self.object.clone(),
+            described_class: self.described_class.clone(),
             guard: self.guard.clone(),
             creation: self.creation.clone(),
             thread: self.thread,
@@ -689,6 +703,16 @@ impl Client {
     /// Returns the declaration of the object's class, if that is built in.
     fn declaration(&self) -> Option<&'static Declaration> {
         builtin::declarations().get(&self.object.class)
+    }
+
+    /// Returns whether the object is built in. Unlike `declaration`, this also covers the default
+    /// class of `concoord.connect`.
+    fn is_built_in(&self) -> bool {
+        let class = match self.described_class.get() {
+            Some(described) if self.object.class.is_empty() => described,
+            _ => &self.object.class,
+        };
+        builtin::declarations().get(class).is_some()
     }
 
     fn argument_name(&self, method: &Bound<'_, PyString>, index: usize) -> Option<String> {

@@ -130,6 +130,10 @@ class Rules:
     """A lambda in a class can be stored even if it uses a name such as `__rank`."""
     limits_unsendable_items: bool = True
     """The items of an iterator that can't be encoded count with the size of their pickles."""
+    obeys_keep_marks: bool = True
+    """An argument of an unknown class stays a stand-in if its client has marked it."""
+    warns_of_lost_classes: bool = True
+    """The caller is warned if an argument becomes an annotated class with another name."""
 
 
 LATEST = Rules()
@@ -147,6 +151,8 @@ VERSION_4 = dataclasses.replace(
     refuses_negative_draws=False,
     stores_private_names=False,
     limits_unsendable_items=False,
+    obeys_keep_marks=False,
+    warns_of_lost_classes=False,
 )
 VERSION_3 = dataclasses.replace(
     VERSION_4,

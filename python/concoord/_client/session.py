@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
 
 from concoord._base import hooks
 from concoord._base.argument_types import check_callable, check_type, wrong_type
-from concoord._base.compat import Compat
+from concoord._base.compat import Compat, follows_2_2
 from concoord._base.duration import Duration, to_seconds
 from concoord._base.index import AN_INDEX, Index
 from concoord._base.old_names import keep_old_name
@@ -99,7 +99,7 @@ class Session:
         elif reads != "leader":
             message = f"reads must be 'leader' or 'followers', not {reads!r}"
             raise ValueError(message)
-        if timeout is _NO_TIMEOUT_GIVEN and not lazy:
+        if not lazy and (timeout is _NO_TIMEOUT_GIVEN or follows_2_2()):
             self._client = Client(bootstrap, seconds, None)
             return
         self._client = Client.patient(bootstrap, seconds)

@@ -15,6 +15,7 @@ import sys
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._base.compat import follows_2_2
 from concoord._base.interface import CREATE, INIT, parameters_of
 from concoord._concoord import decode, encode_quietly
 from concoord._host.runtime.determinism import Apart, unguarded
@@ -46,7 +47,7 @@ class _Place(NamedTuple):
 def fit(hosted: HostedClass, method: str, given: Arguments) -> Arguments:
     """Replace each stand-in in the arguments by an instance of its parameter's annotated class.
 
-    Warn the caller of each stand-in that can't be converted.
+    Warn the caller of each stand-in that can't be converted, and of a class name that is lost.
     A stand-in has the fields of a value whose class the worker has not imported.
     """
     return _map(hosted, method, given, _fitted)
@@ -60,6 +61,8 @@ def fit_local(
     Each argument is encoded and decoded, to see whether a worker would get a stand-in for it. If
     the stand-in can't be converted, the original argument is kept.
     """
+    if follows_2_2():
+        return given
 
     def convert(value: Any, place: _Place) -> Any:
         try:
@@ -98,7 +101,7 @@ def _map(
 
 
 def _fitted(value: Any, place: _Place) -> Any:
-    fitted = instances.fit(value, place.annotation)
+    fitted = instances.fit(value, place.annotation, place.title)
     for name in _stand_ins_in(fitted):
         caller_warnings.add(
             f"{place.title} gets a stand-in for {name:.200}, which has the attributes but no "

@@ -11,7 +11,8 @@ steps again. That is wrong if a later step has *reacted* to such a failure:
 
 If `ship` ran again, the job could refund and ship. So in a strict task, a failure with a reaction
 is *final*: the failure stays stored, and the job is dead if the task raises that failure. Any other
-task runs the step again, and gets a warning.
+task runs the step again, and gets a warning. With `CONCOORD_COMPAT=2.2`, so does a task that is
+strict only by its own option.
 
 The decision has four parts:
 
@@ -159,7 +160,7 @@ class _LaterStep(NamedTuple):
 
 def question(ledger: Ledger, error: BaseException) -> Question | None:
     """Return the question for a trial replay, or None if `judge` can decide without one."""
-    if not ledger.strictness.is_strict:
+    if not ledger.strictness.has_final_failures:
         return None
     causes = failures.causes(error, is_strict=True)
     candidates = _candidates(ledger, causes)
@@ -182,17 +183,17 @@ def question(ledger: Ledger, error: BaseException) -> Question | None:
 
 def judge(ledger: Ledger, error: BaseException, answer: Answer) -> AttemptEnd:
     """Decide which failed steps run again after the task has raised `error`."""
-    is_strict = ledger.strictness.is_strict
-    causes = failures.causes(error, is_strict=is_strict)
+    may_be_final = ledger.strictness.has_final_failures
+    causes = failures.causes(error, is_strict=ledger.strictness.is_strict)
     candidates = _candidates(ledger, causes)
     later_steps = list(_later_steps(ledger, candidates))
-    reactions = _reactions(later_steps, ledger.strictness, answer if is_strict else None)
-    retried = _without(candidates, set(reactions)) if is_strict else candidates
+    reactions = _reactions(later_steps, ledger.strictness, answer if may_be_final else None)
+    retried = _without(candidates, set(reactions)) if may_be_final else candidates
     failed = [it for it in ledger.failed if it.outcome and it.outcome.failed_try is not None]
     keys = [it.outcome.key for it in failed if it in retried and it.outcome]
     is_fatal = any(isinstance(it, FatalJobError) for it in failures.leaves(error))
     culprits = [it for it in failed if id(it.error) in causes]
-    final = [it for it in culprits if it in reactions] if is_strict else []
+    final = [it for it in culprits if it in reactions] if may_be_final else []
     if final:
         # The task has raised a final failure: it stays stored, because a later step may depend on
         # it. Each further attempt would replay that failure and raise it again, so the job is dead
@@ -209,18 +210,20 @@ def judge(ledger: Ledger, error: BaseException, answer: Answer) -> AttemptEnd:
         reason += f"Give the failed step retries with job.step_with, or use {RETRY}"
         return AttemptEnd(keys, is_fatal=True, advice=reason)
     advice = None
-    doubts = [it for it in later_steps if it.failure in retried] if is_strict else []
+    doubts = [it for it in later_steps if it.failure in retried] if may_be_final else []
     warning = (
         _timed(doubts, answer.delayed) or _unproven(doubts) or _batched(doubts, answer.reached)
     )
     if not is_fatal and not culprits:
         advice = _advice(ledger, [it for it in failed if it not in retried])
-    if reactions and ledger.strictness is Strictness.WARNING:
+    if reactions and ledger.strictness in (Strictness.WARNING, Strictness.V2_2):
         failure, reaction = next(iter(reactions.items()))
+        remedy = "With strict_steps=True, the failure is final"
+        if ledger.strictness is Strictness.V2_2:
+            remedy = "Without CONCOORD_COMPAT, the failure is final"
         warning = (
             f"the step {failure.name!r} will run again, although {reaction!r} has begun after its "
-            "failure, so the job may have the effects of both steps. With strict_steps=True, the "
-            "failure is final"
+            f"failure, so the job may have the effects of both steps. {remedy}"
         )
     return AttemptEnd(keys, is_fatal, advice, warning)
 
@@ -230,9 +233,9 @@ def judge_try(ledger: Ledger, step: Try, error: BaseException) -> TryEnd:
     inner = [it for it in ledger.failed if it.is_inside(step)]
     if not inner:
         return TryEnd([])
-    is_strict = ledger.strictness.is_strict
-    candidates = _candidates(ledger, failures.causes(error, is_strict=is_strict))
-    later_steps = list(_later_steps(ledger, candidates)) if is_strict else []
+    may_be_final = ledger.strictness.has_final_failures
+    candidates = _candidates(ledger, failures.causes(error, is_strict=ledger.strictness.is_strict))
+    later_steps = list(_later_steps(ledger, candidates)) if may_be_final else []
     retried = _without(candidates, set(_reactions(later_steps, ledger.strictness, None)))
     repeated = [it for it in inner if it in retried]
     doubts = [it for it in later_steps if it.failure in repeated]

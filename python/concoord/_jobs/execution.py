@@ -246,7 +246,7 @@ async def _fail(run: Run, error: BaseException, call_task: CallTask | None = Non
     advice = failures.missing_part_advice(partial.name) if partial else end.advice
     if end.warning:
         run.warn(end.warning)
-    if call_task and run.is_strict:
+    if call_task and run.ledger.strictness.has_final_failures:
         _warn_of(run, attempt_end.passed_over(run.ledger, answer.reached))
     await _flush(run)
     leaves = failures.leaves(error)

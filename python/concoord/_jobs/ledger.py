@@ -85,10 +85,12 @@ class Strictness(enum.Enum):
     A final failure stays stored, so its step does not run again.
     """
     STRICT_TASK = enum.auto()
-    """Only the task has `strict_steps`, as in release 2.2.
+    """Only the task has `strict_steps`.
 
     In doubt, a step runs again, and the job gets a warning.
     """
+    V2_2 = enum.auto()
+    """Only the task has `strict_steps`. As in release 2.2, no failure is final."""
     WARNING = enum.auto()
     """The task is not strict. Failed steps may always run again, and a skipped step only warns."""
     V2_1 = enum.auto()
@@ -97,6 +99,11 @@ class Strictness(enum.Enum):
     @property
     def is_strict(self) -> bool:
         """Whether the task has `strict_steps`."""
+        return self.has_final_failures or self is Strictness.V2_2
+
+    @property
+    def has_final_failures(self) -> bool:
+        """Whether a failure stays stored once a later step has reacted to it."""
         return self in (Strictness.STRICT_QUEUE, Strictness.STRICT_TASK)
 
 

@@ -11,7 +11,7 @@ import uuid
 import weakref
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar
 
-from concoord._base.compat import Compat
+from concoord._base.compat import Compat, follows_2_2
 from concoord._base.duration import Duration, to_seconds
 from concoord._base.interface import signature_of
 from concoord._client import tracing
@@ -136,11 +136,11 @@ class BaseTask:
         if self.strict_steps and self._jobs._strict_steps:  # noqa: SLF001 - of this module
             strictness = Strictness.STRICT_QUEUE
         elif self.strict_steps:
-            strictness = Strictness.STRICT_TASK
-        elif Compat.from_env() is Compat.V2_2:
-            strictness = Strictness.WARNING
-        else:
+            strictness = Strictness.V2_2 if follows_2_2() else Strictness.STRICT_TASK
+        elif Compat.from_env().includes(Compat.V2_1):
             strictness = Strictness.V2_1
+        else:
+            strictness = Strictness.WARNING
         return Run(lease, strictness, self.policy.time_limit)
 
     def _start(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -221,6 +221,8 @@ def start_arguments(
         arguments["delay"] = to_seconds("delay", options["delay"])
     if per_key is not None:
         arguments["per_key"] = per_key
+    elif follows_2_2():
+        arguments["per_key"] = 1
     facts = {"trace": tracing.context()}
     if given is not None and (run := current.get()) and run.is_in_step:
         # The new job's step keys derive from this origin. The same id may later be used for another

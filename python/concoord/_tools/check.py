@@ -4,7 +4,7 @@ The check reads the class and all definitions that it reaches, and applies the r
 `check_rules` to each node of their syntax trees. Then it creates an object and pickles it.
 
 A note is about code that is slow, or may be wrong. Notes go to standard error, and affect no exit
-code. With `CONCOORD_COMPAT=2.0`, the findings of rules added since 2.0 are notes.
+code. If `CONCOORD_COMPAT` names a release, the findings of later rules are notes.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return 14 if found else 0
 
 
-def check(cls: type, compat: Compat = Compat.V2_2) -> list[Finding]:
+def check(cls: type, compat: Compat = Compat.LATEST) -> list[Finding]:
     """Return the findings of a class, at most one for each line."""
     program = Program(cls, compat)
     if not program.classes:
@@ -125,9 +125,10 @@ def _in_source(program: Program, cls: type) -> Iterator[Finding]:
             yield from _report(program, node, rule, problem)
     if program.compat is Compat.V2_0:
         return
-    for node in program.reached():
-        for rule, problem in check_state.faults(program, node):
-            yield from _report(program, node, rule, problem)
+    if not program.compat.includes(Compat.V2_2):
+        for node in program.reached():
+            for rule, problem in check_state.faults(program, node):
+                yield from _report(program, node, rule, problem)
     for node, problem in Gets(program, cls).failing():
         yield from _report(program, node, "atomic", problem)
     for method, rule, problem in signatures.faults(cls):

@@ -82,6 +82,8 @@ NAMES_SINCE_2_1 = [
     ("host", "differs between replicas", r"pydantic_settings\.BaseSettings"),
     ("clock", "reads the clock of one host, so a repeated call may end differently",
         r"pydantic(\.types)?\.(Past|Future)Date(time)?"),
+]  # fmt: skip
+NAMES_SINCE_2_3 = [
     ("random", "uses a generator that is not replicated", r"""numpy\.random\.(?!default_rng$)[a-z_]+
         | torch\.(rand\w*|normal|bernoulli|multinomial)"""),
     ("random", "draws other random numbers on each replica", r"""bcrypt\.gensalt
@@ -164,7 +166,7 @@ def _check_name(program: Program, node: ast.AST) -> Iterator[Fault]:
         cls = program.resolve(owner.func) if isinstance(owner, ast.Call) else ""
         name = f"{cls}().{node.attr}" if cls else f".{node.attr}"
     is_2_0 = program.compat is Compat.V2_0
-    for rule, problem, pattern in NAMES if is_2_0 else NAMES + NAMES_SINCE_2_1:
+    for rule, problem, pattern in _names_of(program.compat):
         if name and matches(pattern, name):
             yield rule, f"{name} {problem}"
     if not is_2_0 and _reads_numpy_clock(program, node):
@@ -172,6 +174,15 @@ def _check_name(program: Program, node: ast.AST) -> Iterator[Fault]:
     functions = PROXY_FUNCTIONS_2_0 if is_2_0 else PROXY_FUNCTIONS
     if matches(functions, name) or (not is_2_0 and _is_proxy(name)):
         yield "network", f"{name} calls a cluster, which a method can't do"
+
+
+def _names_of(compat: Compat) -> list[tuple[str, str, str]]:
+    """Return the rules for names that a release has."""
+    if compat is Compat.V2_0:
+        return NAMES
+    if compat.includes(Compat.V2_2):
+        return NAMES + NAMES_SINCE_2_1
+    return NAMES + NAMES_SINCE_2_1 + NAMES_SINCE_2_3
 
 
 def _reads_numpy_clock(program: Program, node: ast.AST) -> bool:

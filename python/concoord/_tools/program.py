@@ -27,7 +27,7 @@ SCOPES = (*FUNCTIONS, ast.ClassDef, ast.Module)
 class Program:
     """The syntax trees of a class, of its base classes, and of the user's modules."""
 
-    def __init__(self, cls: type, compat: Compat = Compat.V2_2) -> None:
+    def __init__(self, cls: type, compat: Compat = Compat.LATEST) -> None:
         """Read the modules of the class and its bases. Other modules are read on demand."""
         self.compat = compat
         """The release whose rules apply."""

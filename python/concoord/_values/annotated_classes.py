@@ -13,10 +13,10 @@ import functools
 import sys
 import types
 import typing
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._base import hooks
-from concoord._values import checks
+from concoord._base import hooks, rules
+from concoord._values import caller_warnings, checks
 from concoord._values.adapter import annotations_of
 from concoord._values.kinds import adapter_of, is_model
 from concoord.standin import Record, Row
@@ -27,6 +27,24 @@ if TYPE_CHECKING:
     from concoord._values.adapter import Values
 
 _COLLECTIONS = (list, tuple, set, frozenset)
+
+
+class _Loss(NamedTuple):
+    """A conversion that drops the name of a value's class, as from `Paid` to its base `Event`."""
+
+    sent_class: str
+    annotated_class: str
+
+
+class _Attempt(NamedTuple):
+    """The result of converting one stand-in to one class."""
+
+    stand_in: Record | Row
+    """Keeps the stand-in alive, or another stand-in could get the same id."""
+    instance: Any
+    """`None` if the stand-in does not suit the class."""
+    loss: _Loss | None
+    """The loss of the stand-in's own class, or else the first loss in its fields."""
 
 
 class Fitter:
@@ -43,8 +61,10 @@ class Fitter:
         """
         self._revive = revive
         self._is_known = is_known
-        self._revived: dict[tuple[int, type], tuple[Any, Any]] = {}
-        """Caches each stand-in with its result of `revive`, by its id and the class.
+        self._loss: _Loss | None = None
+        """The first loss in the values that `fit` has returned."""
+        self._attempts: dict[tuple[int, type], _Attempt] = {}
+        """Caches each result of `revive`, by the id of the stand-in and the class.
 
         Without the cache, nested unions would make `revive` run exponentially often.
         """
@@ -58,12 +78,14 @@ class Fitter:
         choices = [it for it in _choices(annotation) if _may_be(value, it)]
         if len(choices) != 1:
             return value
+        earlier_loss = self._loss
         try:
             fitted = self._parts(value, choices[0])
         except TypeError:  # a new instance is a key or in a set, but is not hashable
-            return value
+            fitted = None
         # Different stand-ins may have become equal instances, so that a set or a dict lost items.
-        if len(fitted) != len(value):
+        if fitted is None or len(fitted) != len(value):
+            self._loss = earlier_loss
             return value
         # If nothing was replaced, keep the original, since a copy of a set may have another order.
         return value if _addresses(fitted) == _addresses(value) else fitted
@@ -72,6 +94,18 @@ class Fitter:
         """Apply `fit` to the value of each field, with the annotation that `cls` has for it."""
         annotations = _field_annotations(cls)
         return {name: self.fit(it, annotations.get(name)) for name, it in fields.items()}
+
+    def warn_of_loss(self, place: str) -> None:
+        """Warn the caller if a fitted value has lost the name of its class.
+
+        `place` describes the parameter or the field that gets the value.
+        """
+        if self._loss is not None and rules.current.warns_of_lost_classes:
+            caller_warnings.add(
+                f"{place} gets an instance of {self._loss.annotated_class} in place of "
+                f"{self._loss.sent_class:.200}, so the value loses its class: import that class in "
+                f"a hosted module, or pass an instance of {self._loss.annotated_class}"
+            )
 
     def _parts(self, value: Any, annotation: Any) -> Any:
         arguments = typing.get_args(annotation)
@@ -100,15 +134,31 @@ class Fitter:
             if it.__qualname__ == name and self._is_known(it)
         ]
         classes = dict.fromkeys(namesakes or filter(adapter_of, annotated))
-        found = [it for cls in classes if (it := self._once(stand_in, cls)) is not None]
-        return found[0] if len(found) == 1 else stand_in
+        attempts = [self._once(stand_in, cls) for cls in classes]
+        found = [it for it in attempts if it.instance is not None]
+        if len(found) != 1:
+            return stand_in
+        self._loss = self._loss or found[0].loss
+        return found[0].instance
 
-    def _once(self, stand_in: Record | Row, cls: type) -> Any:
+    def _once(self, stand_in: Record | Row, cls: type) -> _Attempt:
         key = id(stand_in), cls
-        if key not in self._revived:
-            # The cache keeps the stand-in alive, or another stand-in could get the same id.
-            self._revived[key] = stand_in, self._revive(stand_in, cls)
-        return self._revived[key][1]
+        if key not in self._attempts:
+            self._attempts[key] = self._attempt(stand_in, cls)
+        return self._attempts[key]
+
+    def _attempt(self, stand_in: Record | Row, cls: type) -> _Attempt:
+        # `revive` fits the fields. Their losses count only if the instance is used.
+        earlier_loss = self._loss
+        self._loss = None
+        try:
+            instance = self._revive(stand_in, cls)
+            loss: _Loss | None = self._loss
+        finally:
+            self._loss = earlier_loss
+        if stand_in.__concoord_origin__.name != cls.__qualname__:
+            loss = _Loss(stand_in.__concoord_class__, cls.__qualname__)
+        return _Attempt(stand_in, instance, loss)
 
 
 def resolved(annotation: Any, names: dict[str, Any], owner: type) -> Any:

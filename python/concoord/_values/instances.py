@@ -85,8 +85,14 @@ _local_modules: contextvars.ContextVar[Container[str] | None] = contextvars.Cont
 _has_stand_ins = False
 """Whether the arguments of the running call may contain a stand-in.
 
-The flag only saves the search for stand-ins in most calls, so it does no harm if it is true without
-any.
+The flag saves the search for stand-ins in most calls. A stand-in with `_KEEP_MARK` does not set the
+flag, and so is not converted. The worker resets the flag before each call.
+"""
+
+_KEEP_MARK = "keep"
+"""The value of `own_copies.ATTRIBUTE` in the arguments of a client with `CONCOORD_COMPAT=2.2`.
+
+`keep_mark.rs` in `concoord-protocol` describes the mark.
 """
 
 _misfits: contextvars.ContextVar[list[Record | Row]] = contextvars.ContextVar("misfits")
@@ -181,9 +187,9 @@ def deserialize(
     """Create an instance of the class, or a stand-in if the class is missing or has changed."""
     named = dict(fields)
     further = dict(others)
-    is_own_copy = False
-    if rules.current.sends_common_values:
-        is_own_copy = further.pop(own_copies.ATTRIBUTE, None) is True
+    mark = further.pop(own_copies.ATTRIBUTE, None) if rules.current.sends_common_values else None
+    is_own_copy = mark is True
+    keeps_class = rules.current.obeys_keep_marks and type(mark) is str and mark == _KEEP_MARK
     if module == common.MODULE and rules.current.sends_common_values:
         # A worker uses numpy only if the hosted code has imported it, so that all replicas agree.
         numpy = sys.modules["numpy"] if find("numpy", "ndarray") else None
@@ -193,14 +199,16 @@ def deserialize(
             return value
         further.clear()
     origin = Origin(kind, hashable, ordered, module, name)
-    value = _instance_or_stand_in(origin, named, further, is_argument=is_argument)
+    value = _instance_or_stand_in(
+        origin, named, further, is_argument=is_argument, keeps_class=keeps_class
+    )
     if is_own_copy and not rules.is_worker:
         own_copies.note(value)
     return value
 
 
 def _instance_or_stand_in(
-    origin: Origin, named: Values, further: Values, *, is_argument: bool
+    origin: Origin, named: Values, further: Values, *, is_argument: bool, keeps_class: bool
 ) -> Any:
     global _has_stand_ins
     kind = origin.kind
@@ -213,15 +221,17 @@ def _instance_or_stand_in(
     cls = field_types.standard_class(module, name) or find_by_any(module, name, sent_names)
     is_argument = is_argument or _local_modules.get() is not None
     if cls is not None:
-        needs_fitting = is_argument and _has_stand_ins
-        values = _Revival().fitter.fit_fields(cls, named) if needs_fitting else named
+        fitter = _Revival().fitter if is_argument and _has_stand_ins else None
+        values = fitter.fit_fields(cls, named) if fitter else named
         instance = _build(cls, kind, dict(values), dict(further), is_argument=is_argument)
         if instance is not None:
+            if fitter:
+                fitter.warn_of_loss(f"a field of {cls.__qualname__}")
             return instance
     stand_in = Row(origin, named) if kind == NAMED_TUPLE else Record(origin, named, further)
     if cls is not None:
         _misfits.get([]).append(stand_in)
-    if is_argument and rules.current.warns_callers:
+    if is_argument and rules.current.warns_callers and not keeps_class:
         _has_stand_ins = True
         signs.add("a stand-in")
     return stand_in
@@ -235,9 +245,15 @@ def take_mark_of_stand_ins() -> bool:
     return had_stand_ins
 
 
-def fit(value: Any, annotation: Any) -> Any:
-    """Return an argument whose stand-ins are instances of their annotated classes, if they fit."""
-    return _Revival().fitter.fit(value, annotation)
+def fit(value: Any, annotation: Any, place: str) -> Any:
+    """Return an argument whose stand-ins are instances of their annotated classes, if they fit.
+
+    Warn the caller if that drops the name of a class. `place` describes the parameter.
+    """
+    fitter = _Revival().fitter
+    fitted = fitter.fit(value, annotation)
+    fitter.warn_of_loss(place)
+    return fitted
 
 
 def revived(stand_in: Record | Row) -> Any:

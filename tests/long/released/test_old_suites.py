@@ -128,7 +128,7 @@ def test_examples_of_the_crates_work(tree):
 PLANTED = {
     # The client ignores CONCOORD_COMPAT.
     "2.0": (
-        ("cls(compat_release())", "cls.V2_2"),
+        ("cls(compat_release())", "cls.LATEST"),
         "test_schedule.py::test_run_forever_retries_a_failed_job_and_ends_with_the_proxy",
     ),
     # The worker no longer decodes Base64.

@@ -8,6 +8,7 @@ import time
 import zoneinfo
 from typing import TYPE_CHECKING, Any, Literal
 
+from concoord._base.compat import follows_2_2
 from concoord._base.duration import Duration, to_seconds
 from concoord._base.interface import signature_of
 from concoord._base.old_names import keep_old_name
@@ -190,7 +191,7 @@ def stored_task(
     if encoded is None:
         raise TooLargeError("the arguments of a rule may take 1 MiB, and these take more")
     job = {"task": task, "encoded": encoded, "priority": priority}
-    if key is not None and per_key is None:
+    if key is not None and per_key is None and not follows_2_2():
         return {"queue": queue, **job, "key": key}
     return {"queue": queue, **job, "key": key, "per_key": per_key or 1}
 

@@ -18,6 +18,7 @@ class Kind(enum.Enum):
     PRIVATE = "private"
     WORDING = "wording"
     CORRECTED = "corrected"
+    ALLOWED = "allowed"
 
 
 @dataclass

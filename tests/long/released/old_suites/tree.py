@@ -48,7 +48,7 @@ class Tree:
         self.environment = {key: it for key, it in os.environ.items() if not key.startswith(own)}
         self.environment["PATH"] = f"{sys.prefix}/bin:{path}:/usr/sbin:/sbin"
         self.environment["VIRTUAL_ENV"] = sys.prefix
-        if release in ("2.0", "2.1"):
+        if release in ("2.0", "2.1", "2.2"):
             self.environment["CONCOORD_COMPAT"] = release
 
     @functools.cached_property
