@@ -216,6 +216,24 @@ def test_look_up_in_a_defaultdict_undoes_no_deposit():
         assert bank.balance("bob") == 100
 
 
+@pytest.mark.usefixtures("unchecked_reads")
+def test_report_names_the_read_that_has_filled_a_cache_at_the_leader():
+    with Cluster(2, patterns.ReadThatWrites, options=OFTEN) as cluster:
+        with concoord.proxy_for(patterns.ReadThatWrites)(cluster.address) as cached:
+
+            def find_report():
+                cached.look_up()
+                cached.write()
+                return next((it for it in cluster.status()["differences"] if it["reads"]), None)
+
+            report = until(find_report)
+        assert report["reads"] == ["look_up"]
+        assert set(report["methods"]) <= {"write"}
+        sentences = "read-only methods of the class: look_up. A read may fill a cache"
+        assert sentences in report["text"]
+        until(lambda: any(sentences in replica.log for replica in cluster.replicas))
+
+
 def test_object_that_cannot_be_pickled_stops_no_repair_of_others():
     with Cluster(3, lockers.Locker, options=OFTEN) as cluster, Locker(cluster.address) as unsaved:
         session = unsaved.session

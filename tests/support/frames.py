@@ -387,6 +387,7 @@ class Written(NamedTuple):
 
 
 SKIPPED_UNIT = object()
+TIMERS_LEFT = object()
 
 
 class Reader:
@@ -456,6 +457,8 @@ class Reader:
             return (number, Parked())
         if kind == 5:
             return (number, SKIPPED_UNIT)
+        if kind == 7:
+            return (number, TIMERS_LEFT)
         if kind == 6:
             return (number, Erased(self.list(lambda: (self.text(), self.text()))))
         if kind == 3:
@@ -633,6 +636,8 @@ class WorkerProcess:
         """The notes of all steps so far. Only if this is a list, the worker takes any."""
         self.steps_with_skips: list[int] = []
         """The numbers of the steps that have reported a skipped unit."""
+        self.steps_with_timers_left: list[int] = []
+        """The numbers of the steps that have reported due timers which are left unfired."""
         self.of = name
         self.wake_at: int | None = None
         if name is not None:
@@ -734,6 +739,8 @@ class WorkerProcess:
             for number, progress in part:
                 if progress is SKIPPED_UNIT:
                     self.steps_with_skips.append(number)
+                elif progress is TIMERS_LEFT:
+                    self.steps_with_timers_left.append(number)
                 elif isinstance(progress, Noted):
                     self.notes.append((number, progress))
                 else:

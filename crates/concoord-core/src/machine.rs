@@ -32,6 +32,7 @@ pub(crate) mod pending_upgrade;
 pub(crate) mod queries;
 mod quota_rules;
 pub(crate) mod quota_state;
+mod read_methods;
 mod recorder;
 pub(crate) mod records;
 pub mod saved_objects;
@@ -75,6 +76,7 @@ use self::hosted_steps::HostedSteps;
 pub(crate) use self::hosted_steps::{SkippedStep, StepResult};
 use self::objects::Objects;
 use self::quota_state::Quotas;
+use self::read_methods::ReadMethods;
 use self::recorder::Recorder;
 pub(crate) use self::records::TABLE;
 use self::records::{Loading, Saving};
@@ -116,6 +118,7 @@ pub(crate) struct Machine {
     objects: Objects,
     steps: HostedSteps,
     recorder: Recorder,
+    read_methods: ReadMethods,
     /// The term of the entry that is being applied.
     term: u64,
     /// The last entry with commands, or that of the snapshot.
@@ -137,6 +140,7 @@ impl Machine {
             ),
             steps,
             recorder: Recorder::default(),
+            read_methods: ReadMethods::default(),
             term: 0,
             last_index: 0,
         }
@@ -667,8 +671,18 @@ impl Machine {
         self.state.containment.counted_reads.contains(&read)
     }
 
+    /// Returns the read-only methods of a hosted class that have run here, the most recent first.
+    pub(crate) fn read_methods(&self, class: &str) -> &[String] {
+        self.read_methods.of(class)
+    }
+
     /// Turns a read of a hosted object into a request for the worker.
     pub(crate) fn hosted_read(&mut self, call: Call) -> HostedCall {
+        let class =
+            self.state.catalog.find(&call.object.class, self.classes(), self.state.view.version);
+        if let Some(class) = class.filter(|it| it.interface.method(&call.method).is_some()) {
+            self.read_methods.note(class.name(), &call.method);
+        }
         let step = calls::hosted_read(&self.state, &self.objects, call);
         HostedCall { number: self.next_number(), first_token: 0, wants_notes: false, step }
     }

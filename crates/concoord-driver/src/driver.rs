@@ -86,6 +86,7 @@ impl Driver {
             return Ok(());
         }
         self.objects().begin_entry(entry.index);
+        runner.context().reset_timer_counts();
         freeing::free_due(self.objects(), self.clock_ms());
         let is_skipped = first.is_some_and(|call| call.step.is_skipped());
         if runner.rules().contains_failures {
@@ -150,6 +151,9 @@ impl Driver {
         cascades.begin_new()?;
         if matches!(work, HostedStep::Fire(_) | HostedStep::Wake) {
             cascades.resume()?;
+        }
+        if self.timers.take_report() {
+            step.add_timers_left();
         }
         step.end(reply)
     }

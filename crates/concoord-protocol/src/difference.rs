@@ -7,6 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::Address;
 
+/// Follows the name of a read-only method in [`Difference::methods`]. The report has no field for
+/// these methods, because release 2.3 must be able to decode it.
+const READ_SUFFIX: &str = " (read-only)";
+
 /// A report that replicas disagree about an object or a call. Later findings that [probably have
 /// the same cause](Self::is_like) are counted in the same report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,7 +27,8 @@ pub struct Difference {
     /// The names of the object's attributes whose values differ.
     pub attributes: Vec<String>,
     /// If a call differed, the method of that call. If the contents of an object differ, the
-    /// methods that clients have most recently called on the object.
+    /// methods that clients have most recently called on the object. The leader's reads may follow:
+    /// use [`Self::calls`] and [`Self::reads`] to tell them apart.
     pub methods: Vec<String>,
     /// The index of the log entry that has the call, or at which the copies were compared.
     pub index: u64,
@@ -70,12 +75,28 @@ impl Difference {
     #[must_use]
     pub fn is_like(&self, other: &Self) -> bool {
         let has_same_method =
-            self.kind == DifferenceKind::Contents || self.methods == other.methods;
+            self.kind == DifferenceKind::Contents || self.calls().eq(other.calls());
         self.replica == other.replica
             && self.kind == other.kind
             && self.class == other.class
             && self.attributes == other.attributes
             && has_same_method
+    }
+
+    /// Returns the methods of the logged calls that the report names.
+    pub fn calls(&self) -> impl Iterator<Item = &str> {
+        self.methods.iter().map(String::as_str).filter(|method| !method.ends_with(READ_SUFFIX))
+    }
+
+    /// Returns the read-only methods of the class that have run at the leader, the most recent first.
+    pub fn reads(&self) -> impl Iterator<Item = &str> {
+        self.methods.iter().filter_map(|method| method.strip_suffix(READ_SUFFIX))
+    }
+
+    /// Replaces the result of [`Self::reads`].
+    pub fn set_reads(&mut self, reads: impl IntoIterator<Item = impl fmt::Display>) {
+        self.methods.retain(|method| !method.ends_with(READ_SUFFIX));
+        self.methods.extend(reads.into_iter().map(|method| format!("{method}{READ_SUFFIX}")));
     }
 
     /// Removes the parts of the report that may contain users' data: the name of the object, and
@@ -93,7 +114,7 @@ impl Difference {
     }
 
     fn write_call(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(method) = self.methods.first() else {
+        let Some(method) = self.calls().next() else {
             return write!(f, "a step of entry {}", self.index);
         };
         write!(f, "a call of {}.{} at ", self.class, method.escape_debug())?;
@@ -104,23 +125,38 @@ impl Difference {
         self.write_object(f)?;
         write!(f, " of {} differs from the leader's", self.class)?;
         if !self.attributes.is_empty() {
-            write!(f, " in {}", list(&self.attributes))?;
+            write!(f, " in {}", list(self.attributes.iter().map(String::as_str)))?;
         }
-        if !self.methods.is_empty() {
-            write!(f, ", after calls of {}", list(&self.methods))?;
+        if self.calls().next().is_some() {
+            write!(f, ", after calls of {}", list(self.calls()))?;
         }
         Ok(())
     }
+
+    fn write_reads(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.reads().next().is_none() {
+            return Ok(());
+        }
+        write!(
+            f,
+            ". The leader has also run these read-only methods of the class: {}. A read may fill a \
+             cache inside a value, and so change only the leader's copy",
+            list(self.reads())
+        )
+    }
 }
 
-fn list(names: &[String]) -> String {
-    names.iter().map(|name| name.escape_debug().to_string()).collect::<Vec<_>>().join(", ")
+fn list<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    names.map(|name| name.escape_debug().to_string()).collect::<Vec<_>>().join(", ")
 }
 
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ending = match self.kind {
-            DifferenceKind::Contents => return self.write_contents(f),
+            DifferenceKind::Contents => {
+                self.write_contents(f)?;
+                return self.write_reads(f);
+            }
             DifferenceKind::Answer => "had another result than at the leader",
             DifferenceKind::RepeatedAnswer => "had another result when a new worker repeated it",
             DifferenceKind::RanSkippedCall => {
@@ -131,6 +167,7 @@ impl fmt::Display for Difference {
             }
         };
         self.write_call(f)?;
-        write!(f, " {ending}")
+        write!(f, " {ending}")?;
+        self.write_reads(f)
     }
 }

@@ -34,7 +34,7 @@ class Rules:
     keeps_sentinels: bool = True
     """A module's sentinel is pickled by its name."""
     has_unique_timer_numbers: bool = True
-    """No two objects get the same number for a timer."""
+    """No two objects of a class get the same number for a timer."""
     saves_early: bool = True
     """Small data-only objects are also saved between checkpoints."""
     lists_types: bool = True
@@ -134,6 +134,8 @@ class Rules:
     """An argument of an unknown class stays a stand-in if its client has marked it."""
     warns_of_lost_classes: bool = True
     """The caller is warned if an argument becomes an annotated class with another name."""
+    isolates_timers: bool = True
+    """Other classes change neither the number of a timer, nor its entry, nor what it draws."""
 
 
 LATEST = Rules()
@@ -153,6 +155,7 @@ VERSION_4 = dataclasses.replace(
     limits_unsendable_items=False,
     obeys_keep_marks=False,
     warns_of_lost_classes=False,
+    isolates_timers=False,
 )
 VERSION_3 = dataclasses.replace(
     VERSION_4,

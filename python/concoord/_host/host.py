@@ -246,10 +246,18 @@ class Host:
         draws.step = session, sequence, thread, method, called
         origins.timer = None
 
-    def seed_timer(self, class_name: str, name: str, number: int) -> None:
-        """Prepare for a timer: seed its random numbers, and reset its budget and its warnings."""
+    def seed_timer(self, class_name: str, name: str, number: int, step: int, count: int) -> None:
+        """Prepare for a timer: seed its random numbers, and reset its budget and its warnings.
+
+        `count` is how many timers of the object have fired in this entry, including this one.
+        `step` is the number of the running step. It keeps the seeds apart if an upgrade splits an
+        entry, and so restarts the count.
+        """
         _forget_last_call()
-        draws.step = "timer", (class_name, name), number
+        if rules.current.isolates_timers:
+            draws.step = "timer of entry", (class_name, name), step, count
+        else:
+            draws.step = "timer", (class_name, name), number
         origins.timer = origins.Timer(class_name, name, number)
 
     def seed_lost_hook(self, class_name: str, name: str, session: int) -> None:

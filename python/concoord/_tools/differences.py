@@ -27,7 +27,7 @@ It is not 0, since replica 0 leads until a test stops it.
 """
 
 _LOGGED = re.compile(
-    r"difference at entry \d+: (?P<difference>.*)"
+    r"difference at entry \d+(?:, found by \S+)?: (?P<difference>.*)"
     r"|objects diverged from the other replicas at entry \d+, (?P<call>a call of \S+)"
 )
 _UNSAVED = re.compile(r"the state can't be saved: (.*)")
@@ -50,8 +50,10 @@ def report(classes: Sequence[str], read_logs: Callable[[], str]) -> None:
         return
     time.sleep(3 * _INTERVAL_SECONDS)
     logs = read_logs()
-    found = map(_describe, _LOGGED.finditer(logs))
-    findings.report(TITLE, list(dict.fromkeys(found)))
+    found = list(dict.fromkeys(map(_describe, _LOGGED.finditer(logs))))
+    # The leader repeats the report of a follower, and adds a sentence about its reads.
+    fullest = [it for it in found if not any(other.startswith(f"{it}. ") for other in found)]
+    findings.report(TITLE, fullest)
     findings.report(UNSAVED_TITLE, list(dict.fromkeys(_UNSAVED.findall(logs))))
 
 

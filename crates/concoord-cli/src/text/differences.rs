@@ -43,8 +43,13 @@ pub(crate) fn ask<'a>(
     // heard of since it started. Keep only the latest report of each.
     let mut distinct: Vec<Difference> = Vec::new();
     for difference in answered {
-        if !distinct.iter().any(|later| later.is_like(&difference)) {
+        let Some(later) = distinct.iter_mut().find(|later| later.is_like(&difference)) else {
             distinct.push(difference);
+            continue;
+        };
+        // Only the leader's report names the reads.
+        if later.reads().next().is_none() {
+            later.set_reads(difference.reads());
         }
     }
     distinct
@@ -73,7 +78,8 @@ pub(crate) fn to_json(differences: &[Difference]) -> Json {
             "class": difference.class,
             "name": difference.name,
             "attributes": difference.attributes,
-            "methods": difference.methods,
+            "methods": difference.calls().collect::<Vec<_>>(),
+            "reads": difference.reads().collect::<Vec<_>>(),
             "entry": difference.index,
             "at": utc(difference.found_ms),
             "count": difference.count,

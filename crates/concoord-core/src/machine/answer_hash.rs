@@ -8,7 +8,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::format::entry::StepId;
 
-/// The hash of an answer: a result, an exception, an event, or the fact that a call is parked.
+/// The hash of an answer: a result, an exception, an event, or the fact that a call is parked or
+/// that due timers are left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AnswerHash {
     /// The entry that contains the step.
@@ -35,6 +36,7 @@ impl AnswerHash {
             StepProgress::SkippedUnit(_) => (4, step.into(), 0),
             // Checkpoints keep no erased names.
             StepProgress::Erased(..) => (5, CallId::default(), 0),
+            StepProgress::TimersLeft(_) => (6, CallId::default(), 0),
             StepProgress::Noted(..) => unreachable!("notes are no answers"),
         };
         let parts = [kind, call.session.0, call.sequence];

@@ -9,7 +9,8 @@
 //! # Steps
 //!
 //! 1. There are two [logs](EventLog), for hosted objects and for the others. Each numbers its events
-//!    as they arrive, and drops the oldest beyond a limit of bytes or of age.
+//!    as they arrive, and drops the oldest beyond a limit of bytes or of age. The position of a hosted
+//!    event counts only the events of its class (`class_positions`).
 //! 2. The [`Rules`] for that are part of the state. A log follows those that were in force when a
 //!    step was applied, not when its events arrive.
 //! 3. A built-in object publishes once [`Command::Publish`] has turned that on (`publishers`).
@@ -21,16 +22,20 @@
 //! # Invariants
 //!
 //! - The content of a log depends only on the order of its own steps, not on the other log.
+//! - From version 5 on, the positions of a hosted class do not depend on the events of other classes.
 //! - A reader gets all events after its position, or an error. Only erased ones are left out.
 //!
 //! [`Command::Publish`]: crate::format::entry::Command::Publish
 
 mod age_limit;
+mod class_positions;
 mod event_log;
 mod event_reads;
+mod numbering;
 mod publishers;
 mod publishing;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use concoord_protocol::call::ObjectName;
@@ -44,6 +49,7 @@ use self::age_limit::AgeLimit;
 use self::event_log::EventLog;
 pub(crate) use self::event_reads::{EventMarks, NoEvents};
 use self::publishers::Publishers;
+use super::catalog::Catalog;
 use super::records::{Kind, Loading, Saving};
 use crate::error::RestoreError;
 use crate::object::Output;
@@ -64,6 +70,9 @@ pub(super) struct Rules {
     /// cluster version.
     #[serde(skip)]
     marks_classes: bool,
+    /// Whether each hosted class has positions of its own. That also follows from the cluster version.
+    #[serde(skip)]
+    counts_by_class: bool,
     /// Version 3 encodes this after the rest of the state.
     #[serde(skip)]
     pub(super) age: Option<AgeLimit>,
@@ -71,14 +80,31 @@ pub(super) struct Rules {
 
 impl Rules {
     pub(super) fn at(self, version: Version) -> Self {
-        Self { marks_classes: version >= Version::V3, ..self }
+        Self {
+            marks_classes: version >= Version::V3,
+            counts_by_class: version >= Version::V5,
+            ..self
+        }
     }
 }
 
 impl Default for Rules {
     fn default() -> Self {
-        Self { limit: KEPT_BYTES_DEFAULT, start: 0, marks_classes: false, age: None }
+        Self {
+            limit: KEPT_BYTES_DEFAULT,
+            start: 0,
+            marks_classes: false,
+            counts_by_class: false,
+            age: None,
+        }
     }
+}
+
+/// The rules and the classes at the time when a step of the worker was applied.
+#[derive(Clone)]
+pub(super) struct StepRules {
+    pub(super) rules: Rules,
+    pub(super) catalog: Arc<Catalog>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -105,7 +131,7 @@ impl Events {
         self.rules.limit = bytes;
         if self.publishers.trim(bytes) {
             // This wakes their readers.
-            self.built_in.next_position();
+            self.built_in.next_number();
         }
         self.built_in.follow(self.rules);
     }
@@ -131,8 +157,10 @@ impl Events {
     }
 
     /// Takes a report of the worker on a step with these rules. Returns whether the log has changed.
-    pub(super) fn add_hosted(&mut self, rules: Rules, emitted: Option<&Emitted>) -> bool {
-        let has_changed = self.hosted.follow(rules);
+    pub(super) fn add_hosted(&mut self, step: &StepRules, emitted: Option<&Emitted>) -> bool {
+        let rules = step.rules;
+        let mut has_changed = self.hosted.follow_renames(&step.catalog.renamed);
+        has_changed |= self.hosted.follow(rules);
         let Some(Emitted { object, value, .. }) = emitted else { return has_changed };
         // The value shares the memory of a whole frame.
         self.hosted.append(object, bytes::Bytes::copy_from_slice(value), rules);
@@ -170,7 +198,7 @@ impl Events {
         if self.publishers.since(&object).is_none() {
             // The new publisher takes its own position, which distinguishes its readers from the
             // readers of an earlier publisher.
-            self.publishers.add(object, client, self.built_in.next_position(), self.rules.limit);
+            self.publishers.add(object, client, self.built_in.next_number(), self.rules.limit);
         }
     }
 
@@ -178,7 +206,7 @@ impl Events {
     pub(super) fn stop_publishing(&mut self, object: &ObjectName) {
         if self.publishers.remove(object) {
             // This wakes them.
-            self.built_in.next_position();
+            self.built_in.next_number();
         }
     }
 
@@ -216,6 +244,7 @@ impl Events {
 
     pub(super) fn load(&mut self, from: Loading<'_>) -> Result<(), RestoreError> {
         self.hosted = EventLog::load(HOSTED, from)?;
+        self.hosted.load_classes(from)?;
         self.built_in = EventLog::load(BUILT_IN, from)?;
         self.publishers = Publishers::load(from)?;
         Ok(())

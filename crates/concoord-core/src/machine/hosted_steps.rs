@@ -4,6 +4,7 @@
 //! decision about a call depends on them.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use concoord_protocol::call::{CallId, ObjectName, Outcome, Refusal};
 use concoord_protocol::code::UpgradeError;
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::answer_hash::AnswerHash;
 use super::applying::{Applying, Effect, outcome_of};
 use super::containment::Containment;
-use super::event_state::Rules;
+use super::event_state::StepRules;
 use super::pending_upgrade::{PendingUpgrade, Unfinished};
 use super::session::CallStatus;
 use super::state::State;
@@ -57,7 +58,7 @@ pub(crate) struct HostedSteps {
     /// The last step that the worker had got when a penalty or a block last ended.
     last_step_at_easing: u64,
     /// The rules for the events of the unfinished steps, each from the step with that number on.
-    event_rules: VecDeque<(u64, Rules)>,
+    event_rules: VecDeque<(u64, StepRules)>,
     /// The names of the object that each unfinished erasure concerns, by the number of its step.
     pub(super) erased: BTreeMap<u64, Vec<ObjectName>>,
 }
@@ -209,9 +210,12 @@ impl HostedSteps {
             last.is_none_or(|(_, last)| last.step < unfinished.step),
             "steps stay in order"
         );
-        let (number, rules) = (self.next_number(), at.state.events.rules.at(at.state.view.version));
-        if self.event_rules.back().is_none_or(|(_, last)| *last != rules) {
-            self.event_rules.push_back((number, rules));
+        let number = self.next_number();
+        let rules = at.state.events.rules.at(at.state.view.version);
+        let catalog = &at.state.catalog;
+        let is_same = |last: &StepRules| last.rules == rules && Arc::ptr_eq(&last.catalog, catalog);
+        if !self.event_rules.back().is_some_and(|(_, last)| is_same(last)) {
+            self.event_rules.push_back((number, StepRules { rules, catalog: Arc::clone(catalog) }));
         }
         self.last_step = unfinished.step;
         self.bytes += unfinished.bytes + STEP_BYTES;
@@ -247,12 +251,12 @@ impl HostedSteps {
     }
 
     /// Returns the rules for the events of a step; `None` for a read. Steps must ask in their order.
-    pub(super) fn event_rules(&mut self, number: u64) -> Option<Rules> {
+    pub(super) fn event_rules(&mut self, number: u64) -> Option<&StepRules> {
         self.get(number)?;
         while self.event_rules.get(1).is_some_and(|(first, _)| *first <= number) {
             self.event_rules.pop_front();
         }
-        self.event_rules.front().map(|(_, rules)| *rules)
+        self.event_rules.front().map(|(_, rules)| rules)
     }
 
     /// Returns the result of a step; `None` if the number belongs to a read.
@@ -309,7 +313,10 @@ impl StepResult {
     /// replicas, and the reply to the client.
     pub(super) fn record(self, state: &mut State) -> (AnswerHash, Option<Effect>) {
         let Unfinished { index, step, id, cancels, .. } = self.step;
-        let answer = AnswerHash::new(index, id, &self.progress);
+        // A report must not blame the call for the timers that were left before it.
+        let is_about_timers = matches!(self.progress, StepProgress::TimersLeft(_));
+        let blamed = if is_about_timers { StepId::Internal(step) } else { id };
+        let answer = AnswerHash::new(index, blamed, &self.progress);
         state.answers = state.answers.wrapping_add(answer.hash);
         state.erasures += self.erasures();
         let effect = match (self.progress, id) {
@@ -317,6 +324,8 @@ impl StepResult {
             (StepProgress::Emitted(..) | StepProgress::Erased(..) | StepProgress::Noted(..), _) => {
                 None
             }
+            // Only the digest of the answers needs this.
+            (StepProgress::TimersLeft(_), _) => None,
             (StepProgress::Woken(_, call, outcome), _) => {
                 state.record_parked_reply(call, &outcome);
                 Some(Effect::Replied(call, outcome))

@@ -188,6 +188,7 @@ impl Recorder {
             StepProgress::Woken(..)
             | StepProgress::Emitted(..)
             | StepProgress::SkippedUnit(_)
+            | StepProgress::TimersLeft(_)
             | StepProgress::Erased(..) => {}
         }
     }

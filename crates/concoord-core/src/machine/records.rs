@@ -37,6 +37,9 @@ pub(crate) enum Kind {
     HostedDropped = b'D',
     HostedNumbering = b'L',
     HostedPeriod = b'A',
+    ClassPosition = b'P',
+    ClassNumbering = b'N',
+    ClassDropped = b'G',
 }
 
 impl Kind {
@@ -71,6 +74,9 @@ impl Saving {
                     | Kind::HostedDropped
                     | Kind::HostedNumbering
                     | Kind::HostedPeriod
+                    | Kind::ClassPosition
+                    | Kind::ClassNumbering
+                    | Kind::ClassDropped
             );
         let Some(value) = value else { return self.changes.delete(kind.key(key)) };
         let value = postcard::to_stdvec(value).expect("encoding into memory can't fail");

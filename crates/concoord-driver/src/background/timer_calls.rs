@@ -89,7 +89,9 @@ pub(super) fn fire(
     timer: Timer<'_>,
     session: Option<u64>,
 ) -> PyResult<()> {
-    steps::reseed(timer.method.py(), runner, &Seed::Timer { key, number: timer.number })?;
+    let py = timer.method.py();
+    let count = runner.context().count_timer(key);
+    steps::reseed(py, runner, &Seed::Timer { key, number: timer.number, count })?;
     call(runner, key, timer, session)
 }
 

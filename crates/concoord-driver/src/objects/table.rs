@@ -172,11 +172,14 @@ impl Objects {
         self.changed.begin_entry(index);
     }
 
-    /// Issues a number for a timer or a `SortedDict`. The number was never used before, and is
-    /// greater than `last`.
+    /// Issues a number for a timer or a `SortedDict`. The class has never used the number before,
+    /// and the number is greater than `last`.
     pub(crate) fn unique_number(&self, class: &Class, last: u64) -> u64 {
         let of_entry = FIRST_TIMER_NUMBER + self.index() * TIMER_NUMBERS_PER_ENTRY;
-        self.headers.next_number(class, of_entry.max(last))
+        // Up to cluster version 4, all classes share one sequence of numbers.
+        let of_others =
+            if self.rules().isolates_timers { 0 } else { self.headers.highest_number() };
+        self.headers.next_number(class, of_entry.max(last).max(of_others))
     }
 
     /// Marks the list of the types in a class's records as unknown. The next upgrade must then read

@@ -22,6 +22,8 @@ pub(crate) enum Seed<'a> {
     Timer {
         key: &'a Key,
         number: u64,
+        /// How many timers of the object have fired in this entry, including this one.
+        count: u64,
     },
     LostHook {
         key: &'a Key,
@@ -49,7 +51,10 @@ pub(crate) fn reseed(py: Python<'_>, runner: &Runner, seed: &Seed<'_>) -> PyResu
             let name = object.map(|object| &*object.name);
             host.seed_step(py, id.session.0, id.sequence, thread, method, class, name)
         }
-        Seed::Timer { key, number } => host.seed_timer(py, &key.class.name, &key.name, number),
+        Seed::Timer { key, number, count } => {
+            let step = runner.context.first_token();
+            host.seed_timer(py, &key.class.name, &key.name, number, step, count)
+        }
         Seed::LostHook { key, session } => {
             host.seed_lost_hook(py, &key.class.name, &key.name, session)
         }
@@ -141,6 +146,11 @@ impl<'a, 'py> Step<'a, 'py> {
     /// Reports to the replica that a parked call has ended with `outcome` during this step.
     pub(crate) fn add_ended(&mut self, id: CallId, outcome: Outcome) {
         self.progress.push(StepProgress::Woken(self.call.number, id, outcome));
+    }
+
+    /// Reports to the replica that due timers were left unfired.
+    pub(crate) fn add_timers_left(&mut self) {
+        self.progress.push(StepProgress::TimersLeft(self.call.number));
     }
 
     /// Ends the step's own work, such as the client's call. Removes the objects that methods have

@@ -280,7 +280,7 @@ fn size(done: &StepProgress) -> usize {
         }
         StepProgress::Erased(_, all) => all.iter().map(|it| it.class.len() + it.name.len()).sum(),
         StepProgress::Noted(_, notes) => notes.len(),
-        StepProgress::Parked(_) | StepProgress::SkippedUnit(_) => 0,
+        StepProgress::Parked(_) | StepProgress::SkippedUnit(_) | StepProgress::TimersLeft(_) => 0,
     }
 }
 

@@ -253,7 +253,7 @@ pub enum HostedStep {
     /// Run the steps of these calls as one, all or none. The call has only an id and a method.
     Transaction(MethodCall, Vec<Self>),
     /// As [`HostedStep::Wake`], but fire at most this many of the due timers that earlier log
-    /// entries have left unfired.
+    /// entries have left unfired. From cluster version 5 on, the limit applies to each class.
     Fire(u32),
     /// Replace the blocks.
     SetBlocks(Vec<Block>),
@@ -472,6 +472,9 @@ pub enum StepProgress {
     SkippedUnit(u64),
     /// The step with this number has removed these children of an erased object. They are erased, too.
     Erased(u64, Vec<ObjectName>),
+    /// Due timers were left unfired by the step with this number, or at the beginning of its entry.
+    /// Replicas compare this like a result. From cluster version 5 on.
+    TimersLeft(u64),
 }
 
 /// An event of a hosted object.
@@ -494,6 +497,7 @@ impl StepProgress {
             Self::Ended(number, _)
             | Self::Parked(number)
             | Self::SkippedUnit(number)
+            | Self::TimersLeft(number)
             | Self::Woken(number, ..)
             | Self::Emitted(number, _)
             | Self::Erased(number, _)

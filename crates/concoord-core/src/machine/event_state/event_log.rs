@@ -5,6 +5,8 @@
 //! a busy object ends few readers of other objects. From version 3 on, the hosted log knows the
 //! same for groups of classes.
 //!
+//! From version 5 on, each hosted class has positions and groups of its own (`class_positions`).
+//!
 //! An event outlives its object, and keeps the name that its class had at the time.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -15,6 +17,8 @@ use concoord_protocol::call::ObjectName;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::class_positions::{ClassPositions, WHOLE_CLASS};
+use super::numbering::{self, Numbering};
 use super::{AgeLimit, Rules};
 use crate::error::RestoreError;
 use crate::machine::records::{Kind, Loading, Saving};
@@ -31,30 +35,23 @@ const GROUPS: u64 = 4096;
 /// dropped before classes had marks.
 const UNMARKED: u16 = 2 * GROUPS as u16;
 
-/// Maximum gaps that a log tells apart. Beyond it, the positions between the oldest two count as lost.
-const GAPS_MAX: usize = 64;
-
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EventLog {
-    /// By position. An object has the name that its class had at that time.
+    /// By number. An object has the name that its class had at that time.
     events: Tracked<u64, (Arc<ObjectName>, Bytes)>,
     /// The last position that was dropped, by the [`group`] of its object, and by that of its class.
     dropped: Tracked<u16, u64>,
     /// A single record, once there is a position.
     numbering: Tracked<(), Numbering>,
-    /// The position of the last event of each [period](AgeLimit), by its end.
+    /// The number of the last event of each [period](AgeLimit), by its end.
     #[serde(skip)]
     periods: Tracked<u64, u64>,
-    /// The positions of each object, in order.
+    /// The numbers of the events of each object, in order.
     of_object: BTreeMap<Arc<ObjectName>, VecDeque<u64>>,
     bytes: u64,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Numbering {
-    last: u64,
-    /// Each pair delimits a range of positions at which events may have been lost.
-    gaps: Vec<(u64, u64)>,
+    /// The positions that are not the numbers of their events.
+    #[serde(skip)]
+    classes: ClassPositions,
 }
 
 /// Writing.
@@ -63,42 +60,50 @@ impl EventLog {
     pub(super) fn follow(&mut self, rules @ Rules { start, .. }: Rules) -> bool {
         let skips = start > self.last();
         if skips {
-            let Numbering { last, gaps } =
-                self.numbering.get_or_insert_with((), Numbering::default);
-            gaps.push((std::mem::replace(last, start), start));
-            if gaps.len() > GAPS_MAX {
-                let (first, _) = gaps.remove(0);
-                gaps.iter_mut().take(1).for_each(|gap| gap.0 = first);
-            }
+            self.numbering.get_or_insert_with((), Numbering::default).skip_to(start);
         }
-        self.trim(rules) || skips
+        let classes_skip = self.classes.skip_to(start);
+        self.trim(rules) || skips || classes_skip
     }
 
-    /// Assigns a position.
-    pub(super) fn next_position(&mut self) -> u64 {
-        let numbering = self.numbering.get_or_insert_with((), Numbering::default);
-        numbering.last += 1;
-        numbering.last
+    /// Lets renamed classes keep their positions. `renamed` has the present name for each former name.
+    /// Returns whether that has changed the log.
+    pub(super) fn follow_renames(&mut self, renamed: &BTreeMap<String, String>) -> bool {
+        let mut has_changed = false;
+        for (former, present) in renamed {
+            has_changed |= self.classes.follow_rename(former, present);
+        }
+        has_changed
+    }
+
+    /// Assigns a number.
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.numbering.get_or_insert_with((), Numbering::default).next_position()
     }
 
     pub(super) fn append(&mut self, object: &ObjectName, value: Bytes, rules: Rules) {
-        let position = self.next_position();
-        self.insert(position, object, value);
+        if rules.counts_by_class {
+            self.classes.begin(self.numbering.get(&()).unwrap_or(&numbering::UNUSED));
+            self.classes.add(&object.class, self.last() + 1);
+        }
+        let number = self.next_number();
+        self.insert(number, object, value);
         self.trim(rules);
     }
 
-    fn insert(&mut self, position: u64, object: &ObjectName, value: Bytes) {
+    fn insert(&mut self, number: u64, object: &ObjectName, value: Bytes) {
         let known = self.of_object.get_key_value(object).map(|(name, _)| Arc::clone(name));
         let object = known.unwrap_or_else(|| Arc::new(object.clone()));
         self.bytes += size(&object, &value);
-        self.of_object.entry(Arc::clone(&object)).or_default().push_back(position);
-        self.events.insert(position, (object, value));
+        self.of_object.entry(Arc::clone(&object)).or_default().push_back(number);
+        self.events.insert(number, (object, value));
     }
 
     /// Deletes the events of an object. No reader gets an error for them.
     pub(super) fn erase(&mut self, names: &[ObjectName]) {
-        for position in names.iter().filter_map(|name| self.of_object.remove(name)).flatten() {
-            let (object, value) = self.events.remove(&position).expect("only events are listed");
+        for number in names.iter().filter_map(|name| self.of_object.remove(name)).flatten() {
+            let (object, value) = self.events.remove(&number).expect("only events are listed");
+            self.classes.remove(&object.class, number);
             self.bytes -= size(&object, &value);
         }
     }
@@ -108,12 +113,12 @@ impl EventLog {
         self.periods.keys().next().copied().filter(|end| *end <= age.cutoff_ms())
     }
 
-    /// Gives the latest events the present period, and ends old periods. Returns the last position that is too
+    /// Gives the latest events the present period, and ends old periods. Returns the last number that is too
     /// old, or 0; `None` if nothing has changed.
     fn follow_age(&mut self, age: AgeLimit) -> Option<u64> {
         let (end, mut too_old) = (age.period_end_ms(), None);
         // After a change of the limit, an earlier period may end later.
-        let known = self.periods.range(..=end).map(|(_, position)| position).max();
+        let known = self.periods.range(..=end).map(|(_, number)| number).max();
         if let Some(&last) = self.events.keys().next_back().filter(|last| Some(*last) > known) {
             self.periods.insert(end, last);
             too_old = Some(0);
@@ -128,66 +133,101 @@ impl EventLog {
     /// the log has changed.
     fn trim(&mut self, Rules { limit, marks_classes, age, .. }: Rules) -> bool {
         let (before, too_old) = (self.bytes, age.and_then(|age| self.follow_age(age)));
-        while let Some(&position) = self.events.keys().next()
-            && (Some(position) <= too_old || self.bytes > limit && self.events.len() > 1)
+        while let Some(&number) = self.events.keys().next()
+            && (Some(number) <= too_old || self.bytes > limit && self.events.len() > 1)
         {
-            let (object, value) = self.events.remove(&position).expect("it was just found");
+            let (object, value) = self.events.remove(&number).expect("it was just found");
             self.bytes -= size(&object, &value);
-            if marks_classes {
-                if self.dropped.get(&UNMARKED).is_none() {
-                    self.dropped.insert(UNMARKED, self.last_unmarked());
+            match self.classes.remove(&object.class, number) {
+                Some(position) => {
+                    self.classes.mark_dropped(&object.class, group(&object), position);
                 }
-                self.dropped.insert(class_group(&object.class), position);
+                None => self.mark_dropped(&object, number, marks_classes),
             }
-            self.dropped.insert(group(&object), position);
-            let positions = self.of_object.get_mut(&object).expect("each event is listed");
-            positions.pop_front();
-            if positions.is_empty() {
+            let numbers = self.of_object.get_mut(&object).expect("each event is listed");
+            numbers.pop_front();
+            if numbers.is_empty() {
                 self.of_object.remove(&object);
-            } else if positions.capacity() > 4 * positions.len() {
-                positions.shrink_to(2 * positions.len());
+            } else if numbers.capacity() > 4 * numbers.len() {
+                numbers.shrink_to(2 * numbers.len());
             }
         }
         self.bytes < before || too_old.is_some()
+    }
+
+    /// Notes that the log has dropped an event whose position is its number.
+    fn mark_dropped(&mut self, object: &ObjectName, position: u64, marks_classes: bool) {
+        if marks_classes {
+            if self.dropped.get(&UNMARKED).is_none() {
+                self.dropped.insert(UNMARKED, self.last_unmarked());
+            }
+            self.dropped.insert(class_group(&object.class), position);
+        }
+        self.dropped.insert(group(object), position);
     }
 }
 
 /// Reading.
 impl EventLog {
-    /// Returns the last position that was assigned.
+    /// Returns the last number that was assigned.
     pub(super) fn last(&self) -> u64 {
-        self.numbering.get(&()).map_or(0, |numbering| numbering.last)
+        self.numbering.get(&()).map_or(0, Numbering::last)
+    }
+
+    /// Returns the counter for the positions of a class. The first of its `names` is its present name.
+    pub(super) fn counter<'a>(&self, names: impl Iterator<Item = &'a str>) -> &Numbering {
+        self.classes
+            .counter(names)
+            .or_else(|| self.numbering.get(&()))
+            .unwrap_or(&numbering::UNUSED)
     }
 
     pub(super) const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Whether the log has all events of an object after that position.
+    /// Whether the log has dropped no event of an object after that position.
     pub(super) fn has_all(&self, object: &ObjectName, after: u64) -> bool {
-        self.has_group(group(object), after)
+        let group = group(object);
+        self.has_group(group, after) && !self.classes.has_dropped(&object.class, group, after)
     }
 
-    /// Whether the log has all events of all objects of a class after that position.
+    /// Whether the log has dropped no event of a class after that position.
     pub(super) fn has_class(&self, class: &str, after: u64) -> bool {
-        self.last_unmarked() <= after && self.has_group(class_group(class), after)
+        self.last_unmarked() <= after
+            && self.has_group(class_group(class), after)
+            && !self.classes.has_dropped(class, WHOLE_CLASS, after)
     }
 
     fn has_group(&self, group: u16, after: u64) -> bool {
-        let mut gaps = self.numbering.values().flat_map(|numbering| &numbering.gaps);
         self.dropped.get(&group).is_none_or(|dropped| *dropped <= after)
-            && !gaps.any(|(from, to)| *from < after && after < *to)
     }
 
     fn last_unmarked(&self) -> u64 {
         self.dropped.get(&UNMARKED).or_else(|| self.dropped.values().max()).copied().unwrap_or(0)
     }
 
-    /// Returns the events of all objects after a position.
-    pub(super) fn all(&self, after: u64) -> impl Iterator<Item = (u64, &ObjectName, &Bytes)> {
-        self.events
-            .range(after + 1..)
-            .map(|(position, (object, value))| (*position, &**object, value))
+    /// Returns the events of all classes after a position, as long as their positions are their numbers.
+    /// The events of [`Self::of_class`] come after these.
+    pub(super) fn of_any_class(
+        &self,
+        after: u64,
+    ) -> impl Iterator<Item = (u64, &ObjectName, &Bytes)> {
+        let events = self.events.range(after + 1..);
+        let events = events.take_while(|(number, _)| self.classes.position(**number).is_none());
+        events.map(|(position, (object, value))| (*position, &**object, value))
+    }
+
+    /// Returns the events after a position that have a position of this class.
+    pub(super) fn of_class(
+        &self,
+        class: &str,
+        after: u64,
+    ) -> impl Iterator<Item = (u64, (&ObjectName, &Bytes))> {
+        self.classes.after(class, after).filter_map(|(position, number)| {
+            let (object, value) = self.events.get(&number)?;
+            Some((position, (&**object, value)))
+        })
     }
 
     /// Returns the events of an object after a position.
@@ -196,13 +236,14 @@ impl EventLog {
         object: &ObjectName,
         after: u64,
     ) -> impl Iterator<Item = (u64, &Bytes)> {
-        let positions = self.of_object.get(object).into_iter();
-        let positions =
-            positions.flat_map(move |it| it.range(it.partition_point(|at| *at <= after)..));
-        positions.filter_map(|position| Some((*position, &self.events.get(position)?.1)))
+        let position = move |number: &u64| self.classes.position(*number).unwrap_or(*number);
+        let numbers = self.of_object.get(object).into_iter();
+        let numbers = numbers
+            .flat_map(move |all| all.range(all.partition_point(|it| position(it) <= after)..));
+        numbers.filter_map(move |number| Some((position(number), &self.events.get(number)?.1)))
     }
 
-    /// Returns the events after a position; `None` unless exactly `others` positions have none here.
+    /// Returns the events after a number; `None` unless exactly `others` numbers have none here.
     pub(super) fn after(
         &self,
         after: u64,
@@ -226,6 +267,14 @@ impl EventLog {
         to.map(dropped, &mut self.dropped);
         to.map(numbering, &mut self.numbering);
         to.map(periods, &mut self.periods);
+        self.classes.save(to);
+    }
+
+    /// Loads the positions of the classes. Only the hosted log has any.
+    pub(super) fn load_classes(&mut self, from: Loading<'_>) -> Result<(), RestoreError> {
+        let events = self.events.iter().map(|(number, (object, _))| (*number, &*object.class));
+        self.classes = ClassPositions::load(from, events)?;
+        Ok(())
     }
 
     pub(super) fn load(
@@ -235,8 +284,8 @@ impl EventLog {
         let (dropped, numbering) = (from.map(dropped)?, from.map(numbering)?);
         let mut log = Self { dropped, numbering, periods: from.map(periods)?, ..Self::default() };
         // Events of one object share its name again.
-        for (position, (object, value)) in from.map::<u64, (ObjectName, Bytes)>(events)?.iter() {
-            log.insert(*position, object, value.clone());
+        for (number, (object, value)) in from.map::<u64, (ObjectName, Bytes)>(events)?.iter() {
+            log.insert(*number, object, value.clone());
         }
         // The store has them.
         log.events.take_changes(|_, _| {});

@@ -6,8 +6,10 @@ use concoord_protocol::events::{Event, EventFilter, EventPage};
 use concoord_protocol::value::{Exception, Value};
 
 use super::event_log::EventLog;
+use super::numbering::Numbering;
 use crate::builtin::map::{self, KeyFilter};
 use crate::machine::Machine;
+use crate::machine::catalog::FoundClass;
 
 /// Maximum events that one read looks at.
 const SCANNED_MAX: usize = 4096;
@@ -29,22 +31,16 @@ pub(crate) enum NoEvents {
     Invalid(Exception),
 }
 
-/// The last positions of both logs. They change with each event, and when an object starts or stops
+/// The last numbers of both logs. They change with each event, and when an object starts or stops
 /// publishing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EventMarks([u64; 2]);
 
-impl EventMarks {
-    /// Returns the cursor at these marks, for a hosted object or another one.
-    pub(crate) const fn cursor(self, is_hosted: bool) -> u64 {
-        let Self([hosted, built_in]) = self;
-        if is_hosted { hosted } else { built_in }
-    }
-}
-
 /// Where the events of an object are.
 struct Source<'a> {
     log: &'a EventLog,
+    /// Assigns the positions of its events.
+    counter: &'a Numbering,
     /// It has published all changes after this position.
     since: u64,
     keys: Option<KeyFilter>,
@@ -57,7 +53,17 @@ impl Machine {
         object: &ObjectName,
         filter: &EventFilter,
     ) -> Result<u64, NoEvents> {
-        Ok(self.source(object, filter)?.log.last())
+        Ok(self.source(object, filter)?.counter.last())
+    }
+
+    /// Returns [`Machine::event_cursor`] for any object of a class.
+    pub(crate) fn class_cursor(&self, class: &str) -> u64 {
+        let events = &self.state.events;
+        if self.class(class).is_some_and(FoundClass::is_hosted) {
+            events.hosted.counter(self.state.catalog.names(class)).last()
+        } else {
+            events.built_in.last()
+        }
     }
 
     /// Returns the next events of an object after a position. Only a single one may exceed
@@ -69,15 +75,18 @@ impl Machine {
         after: u64,
         bytes_max: usize,
     ) -> Result<EventPage, NoEvents> {
-        let Source { log, since, keys } = match self.source(object, filter) {
+        let Source { log, counter, since, keys } = match self.source(object, filter) {
             // This replica may not have applied the entry that has turned it on.
             Err(NoEvents::NotPublishing) if after > self.state.events.built_in.last() => {
                 return Err(NoEvents::Ahead);
             }
             source => source?,
         };
-        if after > log.last() {
+        if after > counter.last() {
             return Err(NoEvents::Ahead);
+        }
+        if counter.has_skipped(after) {
+            return Err(NoEvents::Lost);
         }
         // The log has an event under the name that its class had at that time.
         let names = self.state.catalog.names(&object.class);
@@ -86,10 +95,13 @@ impl Machine {
             if !classes.iter().all(|class| log.has_class(class, after)) {
                 return Err(NoEvents::Lost);
             }
-            let events = log.all(after).map(|(position, object, value)| {
+            let earlier = log.of_any_class(after).map(|(position, object, value)| {
                 (position, classes.contains(&&*object.class).then(|| named(object, value)))
             });
-            return Ok(page(events, after, log.last(), bytes_max));
+            let later = merged(classes.iter().map(|class| log.of_class(class, after)));
+            let later =
+                later.map(|(position, (object, value))| (position, Some(named(object, value))));
+            return Ok(page(earlier.chain(later), after, counter.last(), bytes_max));
         }
         let names =
             names.map(|class| ObjectName { class: class.into(), name: object.name.clone() });
@@ -97,17 +109,12 @@ impl Machine {
         if after < since || !names.iter().all(|name| log.has_all(name, after)) {
             return Err(NoEvents::Lost);
         }
-        let mut of_names: Vec<_> =
-            names.iter().map(|name| log.of(name, after).peekable()).collect();
-        let events = std::iter::from_fn(|| {
-            let next = of_names.iter_mut().filter_map(|it| Some((it.peek()?.0, it)));
-            let (position, value) = next.min_by_key(|it| it.0)?.1.next()?;
-            Some((
-                position,
-                keys.as_ref().is_none_or(|keys| keys.matches(value)).then(|| value.clone()),
-            ))
-        });
-        Ok(page(events, after, log.last(), bytes_max))
+        let events =
+            merged(names.iter().map(|name| log.of(name, after))).map(|(position, value)| {
+                let is_wanted = keys.as_ref().is_none_or(|keys| keys.matches(value));
+                (position, is_wanted.then(|| value.clone()))
+            });
+        Ok(page(events, after, counter.last(), bytes_max))
     }
 
     pub(crate) fn event_marks(&self) -> EventMarks {
@@ -152,15 +159,29 @@ impl Machine {
         let keys = KeyFilter::of(filter).map_err(NoEvents::Invalid)?;
         let events = &self.state.events;
         if class.is_hosted() {
-            return Ok(Source { log: &events.hosted, since: 0, keys });
+            let counter = events.hosted.counter(self.state.catalog.names(&object.class));
+            return Ok(Source { log: &events.hosted, counter, since: 0, keys });
         }
         let name = ObjectName { class: class.name().into(), name: object.name.clone() };
+        let counter = events.built_in.counter(std::iter::once(class.name()));
         match events.publishers.since(&name) {
-            Some(since) => Ok(Source { log: &events.built_in, since, keys }),
+            Some(since) => Ok(Source { log: &events.built_in, counter, since, keys }),
             None if self.objects.sends_changes(class) => Err(NoEvents::NotPublishing),
             None => Err(invalid("TypeError", format!("{short} publishes no events"))),
         }
     }
+}
+
+/// Merges lists of events, each in the order of its positions, into one such list.
+fn merged<T>(
+    lists: impl Iterator<Item = impl Iterator<Item = (u64, T)>>,
+) -> impl Iterator<Item = (u64, T)> {
+    let mut lists: Vec<_> = lists.map(Iterator::peekable).collect();
+    std::iter::from_fn(move || {
+        let firsts = lists.iter_mut().filter_map(|list| Some((list.peek()?.0, list)));
+        let (_, earliest) = firsts.min_by_key(|(position, _)| *position)?;
+        earliest.next()
+    })
 }
 
 /// Fills a page from the events after a position, up to the `last` one. Unwanted events have no value.

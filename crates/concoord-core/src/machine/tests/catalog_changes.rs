@@ -163,8 +163,8 @@ fn renamed_class_keeps_its_events_also_those_that_a_slow_worker_reports_later() 
     assert_eq!(woken, [("b.One", "x"); 2]);
     for class in ["", "a.First", "b.One"] {
         let page = harness.machine.read_events(&object(class, "x"), &EventFilter::All, 0, 100);
-        let values: Vec<_> = page.unwrap().events.into_iter().map(|it| it.value).collect();
-        assert_eq!(values, ["a.First", "b.One"]);
+        let events = page.unwrap().events.into_iter().map(|it| (it.position, it.value));
+        assert_eq!(events.collect::<Vec<_>>(), [(1, "a.First".into()), (2, "b.One".into())]);
     }
 }
 

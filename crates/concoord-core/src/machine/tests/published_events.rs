@@ -252,6 +252,103 @@ fn version_1_has_no_events() {
     assert_eq!(harness.machine.state.events, Default::default());
 }
 
+fn other(name: &str) -> ObjectName {
+    ObjectName { class: "a.Second".into(), name: name.into() }
+}
+
+impl Harness {
+    /// Runs a step in which each of these objects emits its name, with `padding` further bytes.
+    fn emit(&mut self, objects: &[ObjectName], padding: usize) {
+        self.run(&hosted("caller"), "work", vec![]);
+        let number = self.hosted().pop().unwrap().number;
+        for object in objects {
+            let value =
+                Value::Tuple(vec![object.name.as_str().into(), Value::Bytes(vec![0; padding])]);
+            let event =
+                Emitted { object: object.clone(), value: value.encode().unwrap(), place: 0 };
+            self.machine.take_events(&StepProgress::Emitted(number, event.into()));
+        }
+    }
+
+    fn positions(
+        &self,
+        object: &ObjectName,
+        filter: &EventFilter,
+        after: u64,
+    ) -> Result<Vec<u64>, NoEvents> {
+        let events = read(&self.machine, (object, filter), after)?;
+        Ok(events.into_iter().map(|(position, _)| position).collect())
+    }
+}
+
+#[test]
+fn each_class_counts_its_own_events_from_version_5_on() {
+    let mut harness = Harness::of(hosting);
+    harness.machine.state.view.version = Version::V4;
+    let events = [hosted("a"), other("x"), other("x"), hosted("b")];
+    harness.emit(&events, 0);
+    harness.machine.state.view.version = Version::V5;
+    harness.emit(&events, 0);
+    harness.emit(&[other("x")], 0);
+    assert_eq!(harness.positions(&hosted("b"), ALL, 0), Ok(vec![4, 6]));
+    assert_eq!(harness.positions(&other("x"), ALL, 2), Ok(vec![3, 5, 6, 7]));
+    for after in 0..=6 {
+        let expected = [1, 4, 5, 6].into_iter().filter(|position| *position > after).collect();
+        assert_eq!(harness.positions(&hosted(""), &EventFilter::Class, after), Ok(expected));
+    }
+    assert_eq!(harness.positions(&hosted("a"), ALL, 7), Err(NoEvents::Ahead));
+}
+
+#[test]
+fn reader_that_moves_between_replicas_misses_nothing_silently_if_another_class_differs() {
+    let mut seen = 0;
+    let mut lost = 0;
+    for seed in 0..8 {
+        let mut random = Random::new(seed);
+        let mut replicas = [(); 2].map(|()| Harness::of(hosting));
+        for harness in &mut replicas {
+            harness.apply(Command::FirstQuotas(PerQuota { stored: 1 << 30, memory: 1 << 30 }));
+            harness.apply(set_limit(harness.index, KEPT_BYTES_MIN));
+        }
+        let mut names = Vec::new();
+        for _ in 0..100 {
+            let object = hosted(&random.below(3).to_string());
+            names.push(object.name.clone());
+            for harness in &mut replicas {
+                harness.emit(&vec![other("x"); random.below(4) as usize], 2000);
+                harness.emit(std::slice::from_ref(&object), 0);
+            }
+            let after = (names.len() as u64).saturating_sub(random.below(30));
+            let filter = if random.chance(50) { ALL } else { &EventFilter::Class };
+            let wanted =
+                (1..).zip(&names).filter(|(_, name)| filter != ALL || **name == object.name);
+            let expected: Vec<_> =
+                wanted.map(|(position, _)| position).filter(|it| *it > after).collect();
+            for harness in &replicas {
+                match harness.positions(&object, filter, after) {
+                    Err(NoEvents::Lost) => lost += 1,
+                    positions => {
+                        assert_eq!(positions.as_ref(), Ok(&expected), "seed {seed}");
+                        seen += expected.len();
+                    }
+                }
+            }
+        }
+    }
+    assert!(seen > 1000 && lost > 10, "{seen} events were read, and {lost} readers lost");
+}
+
+#[test]
+fn lost_future_of_a_backup_is_invalid_for_each_class() {
+    let mut harness = Harness::of(hosting);
+    harness.emit(&[hosted("a"), other("x"), other("x"), other("x")], 0);
+    harness.machine.state.events.skip_to(100);
+    harness.emit(&[hosted("a"), other("x")], 0);
+    assert_eq!(harness.positions(&hosted("a"), ALL, 1), Ok(vec![101]));
+    assert_eq!(harness.positions(&hosted("a"), ALL, 2), Err(NoEvents::Lost));
+    assert_eq!(harness.positions(&other("x"), ALL, 2), Ok(vec![3, 101]));
+}
+
 /// A machine whose worker and checkpoints lag, as `replica::snapshots::checkpoints` allows.
 struct Lagging {
     machine: Machine,

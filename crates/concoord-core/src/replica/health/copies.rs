@@ -322,7 +322,7 @@ impl Copies {
             }
             CopyMessage::Found(difference) => {
                 shared.handle_difference(from);
-                differences.add(*difference, facts);
+                differences.receive(*difference, facts, actions);
             }
         }
     }

@@ -10,6 +10,9 @@
 //! # The digest
 //!
 //! An *answer* is a returned value, the class of a raised exception, or the fact that a call waits.
+//! The fact that a step has left due timers unfired also counts as an answer, because only the leader's
+//! timers lead to entries that fire the rest.
+//!
 //! The digest of a replica *at index N* is the sum of the hashes of all answers of its hosted
 //! objects to entries up to N. It is replicated state: a replica that starts from a snapshot
 //! continues with the digest in it.

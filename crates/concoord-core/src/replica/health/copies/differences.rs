@@ -1,5 +1,6 @@
 //! Lists the differences between replicas that any member has found within the last day. Each member
-//! tells all others what it finds, so the list survives the restart of a single member.
+//! tells all others what it finds, so the list survives the restart of a single member. The leader
+//! adds the read-only methods that have run there to the findings of its followers.
 
 use concoord_protocol::call::ObjectName;
 use concoord_protocol::difference::{Difference, DifferenceKind};
@@ -160,8 +161,28 @@ impl Differences {
         Some(new)
     }
 
+    /// Adds a difference that another member has found. The leader names its reads in the report, and
+    /// logs the report if there were any: a read that fills a cache changes only the leader's copy.
+    pub(super) fn receive(
+        &mut self,
+        mut difference: Difference,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
+        let is_from_comparison =
+            matches!(difference.kind, DifferenceKind::Contents | DifferenceKind::Answer);
+        let reads = facts.machine.read_methods(&difference.class);
+        if facts.is_serving_leader() && is_from_comparison && !reads.is_empty() {
+            difference.set_reads(reads);
+            let Difference { index, replica, .. } = &difference;
+            let text = format!("difference at entry {index}, found by {replica}: {difference}");
+            actions.note(Level::WARN, text);
+        }
+        self.add(difference, facts);
+    }
+
     /// Adds a difference that any member has found. It replaces a similar earlier difference.
-    pub(super) fn add(&mut self, difference: Difference, facts: Facts<'_>) {
+    fn add(&mut self, difference: Difference, facts: Facts<'_>) {
         self.forget_old(facts);
         self.all.retain(|earlier| !earlier.is_like(&difference));
         // Use this replica's clock for the time of the finding, because the other member's clock may be

@@ -42,6 +42,8 @@ pub(crate) struct WaitingReaders {
     ends: BTreeSet<(Duration, ReaderId)>,
     /// The last events that were checked.
     marks: EventMarks,
+    /// The cursor at that check, for each class whose readers have waited.
+    cursors: BTreeMap<String, u64>,
     /// The classes at that check.
     catalog: Option<Arc<Catalog>>,
 }
@@ -49,7 +51,7 @@ pub(crate) struct WaitingReaders {
 struct Wait {
     object: u64,
     topic: Vec<u8>,
-    is_hosted: bool,
+    class: String,
     until: Duration,
 }
 
@@ -74,12 +76,14 @@ impl WaitingReaders {
         let topics = self.objects.entry(object).or_default();
         topics.entry(topic.clone()).or_default().insert(id);
         self.ends.insert((until, id));
-        self.waits.insert(id, Wait { object, topic, is_hosted: class.is_hosted(), until });
+        let class = class.name();
+        self.cursors.insert(class.into(), machine.class_cursor(class));
+        self.waits.insert(id, Wait { object, topic, class: class.into(), until });
     }
 
     /// Ends the wait of a reader. Returns its new cursor; `None` if it does not wait.
     pub(crate) fn remove(&mut self, id: ReaderId) -> Option<u64> {
-        let Wait { object, topic, is_hosted, until } = self.waits.remove(&id)?;
+        let Wait { object, topic, class, until } = self.waits.remove(&id)?;
         self.ends.remove(&(until, id));
         let topics = self.objects.get_mut(&object).expect("each reader is listed");
         let readers = topics.get_mut(&topic).expect("each reader is listed");
@@ -90,7 +94,7 @@ impl WaitingReaders {
         if topics.is_empty() {
             self.objects.remove(&object);
         }
-        Some(self.marks.cursor(is_hosted))
+        Some(*self.cursors.get(&class).expect("the class of each reader has a cursor"))
     }
 
     /// Returns when the time of the next reader is over.
@@ -118,6 +122,9 @@ impl WaitingReaders {
         let woken = concerned.unwrap_or_else(|| self.waits.keys().copied().collect());
         let woken = self.remove_all(woken);
         self.marks = marks;
+        for (class, cursor) in &mut self.cursors {
+            *cursor = machine.class_cursor(class);
+        }
         self.catalog = Some(Arc::clone(machine.catalog()));
         woken
     }

@@ -127,6 +127,7 @@ impl Hosted {
                 | StepProgress::Woken(..)
                 | StepProgress::Noted(..)
                 | StepProgress::SkippedUnit(_)
+                | StepProgress::TimersLeft(_)
                 | StepProgress::Erased(..)
                 | StepProgress::Emitted(..) => {
                     panic!("nothing waits here")

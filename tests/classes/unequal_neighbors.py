@@ -1,0 +1,47 @@
+"""A deterministic class, and a class that acts on only some hosts. Neither calls the other."""
+
+import os
+import secrets
+
+import concoord
+
+
+class Audit:
+    def __init__(self):
+        self.ticks = 0
+
+    def act(self, hosts, events=0, timers=0, delay=0):
+        """Emit events and set timers, but only on these hosts."""
+        if os.environ.get("NEIGHBOR_HOST") in hosts:
+            for number in range(events):
+                concoord.emit(number)
+            for _ in range(timers):
+                concoord.call_later(delay, "tick")
+
+    def tick(self):
+        self.ticks += 1
+
+
+class Wallet:
+    def __init__(self):
+        self.bookings = 0
+        self.timers = []
+        self.tokens = []
+
+    def book(self):
+        self.bookings += 1
+        concoord.emit(self.bookings)
+
+    def draw_later(self, delay, count=1):
+        self.timers += [concoord.call_later(delay, "draw") for _ in range(count)]
+
+    def draw(self):
+        self.tokens.append(secrets.token_hex())
+
+    @concoord.readonly
+    def drawn(self):
+        return self.tokens
+
+    @concoord.readonly
+    def timer_numbers(self):
+        return self.timers

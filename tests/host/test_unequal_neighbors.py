@@ -1,0 +1,147 @@
+"""A class that is not deterministic changes neither the events nor the timers of another class."""
+
+from __future__ import annotations
+
+import contextlib
+
+import pytest
+from support.cluster import DURABLE, NEVER_ALONE, Cluster
+from support.frames import CallInfo, WorkerProcess
+from support.paths import CLASSES
+from unequal_neighbors import Audit, Wallet
+
+import concoord
+
+AUDIT = "unequal_neighbors.Audit"
+WALLET = "unequal_neighbors.Wallet"
+
+DRAWN_IN_VERSION_4 = "1dabefa5d68dd18ebaa6e0134841ad8d794ecd81774d4c23b5f65c362abb9fe8"
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    """Three replicas whose workers know their own numbers. Only answers are compared."""
+    with Cluster(tmp_path, DURABLE, NEVER_ALONE, "--compare-every=1h") as cluster:
+        cluster.environment["PYTHONPATH"] = str(CLASSES)
+        for n in range(3):
+            cluster.environment["NEIGHBOR_HOST"] = str(n)
+            cluster.start(WALLET, 1, "-o", AUDIT)
+        yield cluster
+
+
+def take(reader, last):
+    """Return the values of the events up to `last`."""
+    values = []
+    while last not in values:
+        event = reader.next(timeout=60)
+        assert event, f"the events after {values} are missing"
+        values.append(event.value)
+    return values
+
+
+@pytest.mark.parametrize("acts_at_leader", [False, True])
+def test_events_and_draws_are_the_same_at_all_replicas_and_after_a_failover(cluster, acts_at_leader):
+    leader = cluster.leader()
+    hosts = [str(n) for n in range(3) if (n == leader) == acts_at_leader]
+    with (
+        concoord.open(cluster.bootstrap) as db,
+        concoord.Session(cluster.bootstrap, reads="followers") as at_followers,
+    ):
+        wallet = db.get(Wallet, "ann")
+        wallet.book()
+        readers = [concoord.events(wallet, after=0), db.events(Wallet, after=0)]
+        with db.transaction():
+            db.get(Audit, "log").act(hosts, events=3, timers=20)
+            wallet.draw_later(0, count=2)
+            for _ in range(4):
+                wallet.book()
+        # A repair would hide a difference, and no test can be sure to be faster. But the positions
+        # show on any machine whether they count the events of the other class.
+        for reader in readers:
+            assert take(reader, 5) == [1, 2, 3, 4, 5]
+        positions = [reader.position for reader in readers]
+        assert positions == [5, 5]
+        tokens = cluster.until(lambda: len(drawn := wallet.drawn()) == 2 and drawn)
+        assert len(set(tokens)) == 2
+        assert [at_followers.get(Wallet, "ann").drawn() for _ in range(4)] == [tokens] * 4
+
+        cluster.kill(leader)
+        for _ in range(5):
+            wallet.book()
+        for reader in [*readers, concoord.events(wallet, after=positions[0])]:
+            assert take(reader, 10) == [6, 7, 8, 9, 10]
+        assert wallet.drawn() == tokens
+        assert at_followers.get(Wallet, "ann").drawn() == tokens
+
+
+def test_follower_whose_timers_have_stopped_leaves_service_until_its_repair(cluster):
+    follower = (cluster.leader() + 1) % 3
+    with concoord.open(cluster.bootstrap) as db:
+        # No answer differs. But the leader has no timers, so it proposes no entry that fires them.
+        db.get(Audit, "log").act([str(follower)], timers=20)
+        db.get(Wallet, "ann").book()
+        cluster.until(lambda: "has taken the leader's state" in cluster.log(follower))
+    log = cluster.log(follower)
+    assert "a timer or a removal" in log
+    assert "this replica refuses calls until it has taken the leader's state" in log
+
+
+@contextlib.contextmanager
+def workers(monkeypatch, version):
+    """Start the workers of the hosts "quiet" and "busy"."""
+    with contextlib.ExitStack() as stack:
+        started = []
+        for host in "quiet", "busy":
+            monkeypatch.setenv("NEIGHBOR_HOST", host)
+            started.append(stack.enter_context(WorkerProcess(WALLET, AUDIT, version=version)))
+        yield started
+
+
+def act(timers):
+    return "act", (["busy"],), {"timers": timers}, CallInfo(of=AUDIT)
+
+
+@pytest.mark.parametrize("timers", [1, 20])
+def test_timers_have_the_same_numbers_entries_and_draws_beside_other_timers(monkeypatch, timers):
+    def run(worker):
+        seen = []
+        worker.apply(act(timers), ("draw_later", (1, 10)))
+        worker.apply(("book",), clock_ms=1000)
+        seen.append(worker.read("drawn"))
+        worker.apply(("turn of 1",), clock_ms=1001)
+        seen.append(worker.read("drawn"))
+        return seen, worker.read("timer_numbers")
+
+    with workers(monkeypatch, version=5) as (quiet, busy):
+        assert run(busy) == run(quiet)
+        assert len(set(quiet.read("drawn"))) == 10
+
+
+def test_timer_that_is_due_after_the_backlog_of_another_class_fires_in_time(monkeypatch):
+    with workers(monkeypatch, version=5) as (quiet, busy):
+        for worker in quiet, busy:
+            worker.apply(act(20))
+            worker.apply(("draw_later", (1,)))
+            worker.apply(act(0), clock_ms=1000)
+            assert len(worker.read("drawn")) == 1
+        assert busy.read("drawn") == quiet.read("drawn")
+        assert (quiet.steps_with_timers_left, busy.steps_with_timers_left) == ([], [2, 3])
+
+
+def test_draws_do_not_depend_on_the_timers_of_other_objects_of_the_class(monkeypatch):
+    with workers(monkeypatch, version=5) as (quiet, busy):
+        for worker, count in (quiet, 0), (busy, 3):
+            worker.apply(("draw_later", (1, count), CallInfo(name="other")), ("draw_later", (1,)))
+            worker.apply(("turn of 100",), clock_ms=1000)
+        assert busy.read("drawn") == quiet.read("drawn") != []
+
+
+def test_version_4_keeps_its_numbers_entries_and_draws(monkeypatch):
+    with workers(monkeypatch, version=4) as (_, busy):
+        busy.apply(act(20), ("draw_later", (1,)))
+        busy.apply(act(0), clock_ms=1000)
+        assert busy.read("drawn") == []
+        busy.apply(("turn of 100",), clock_ms=1001)
+        assert busy.read("timer_numbers") == [2**48 + 1024 + 21]
+        assert busy.read("drawn") == [DRAWN_IN_VERSION_4]
+        assert busy.steps_with_timers_left == []
