@@ -66,6 +66,15 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $labels.instance }} can't write or prune the archive: `concoord status` shows why"
+      - alert: ConcoordTokenEnds
+        expr: max(concoord_ending_tokens) > 0
+        annotations:
+          summary: "The token of a client ends within two weeks: `concoord status` names the client"
+      - alert: ConcoordClientRefused
+        expr: max(concoord_refused_clients) > 0
+        for: 1m
+        annotations:
+          summary: "A client is locked out, because its token is not valid: `concoord status` names the client"
       - alert: ConcoordFrequentElections
         expr: max(increase(concoord_leader_changes_total[15m])) > 5
         for: 5m

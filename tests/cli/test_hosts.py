@@ -51,18 +51,36 @@ def test_status_tells_the_failures_that_the_cluster_survives(tmp_path):
     with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts:
         hosts.open()
         hosts.until(lambda: hosts.status()["health"]["survives_failures"] == 1)
-        assert "\nhealth: survives the failure" in hosts.ask("status")
+        assert hosts.ask("status").startswith("health: survives the failure")
         assert hosts.ask("clock").count("agrees") == 3
 
         hosts.kill(2)
         hosts.until(lambda: hosts.status()["health"]["serves"] and len(hosts.faults()) == 1)
-        *_, verdict, fault = hosts.ask("status").split("\n\n")[0].splitlines()
+        verdict, fault, *_ = hosts.ask("status").splitlines()
         assert verdict.startswith("AT RISK")
         assert fault.startswith(f"FAULT  {hosts.addresses[2]}: ")
 
         hosts.kill(1)
         hosts.until(lambda: "force-solo" in hosts.run("status", "-b", hosts.bootstrap).stdout)
-        assert "\nDOWN  " in hosts.run("status", "-b", hosts.bootstrap).stdout
+        assert hosts.run("status", "-b", hosts.bootstrap).stdout.startswith("DOWN  ")
+
+
+def test_status_waits_until_another_host_may_be_stopped(tmp_path):
+    with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts, ThreadPoolExecutor() as threads:
+        hosts.open()
+        assert hosts.ask("status", "--wait").startswith("health: survives")
+        hosts.kill(2)
+        hosts.keeper.work("missed")
+        late = hosts.run("status", "--wait=1s", "-b", hosts.bootstrap)
+        assert (late.returncode, late.stdout.split("  ")[0]) == (9, "AT RISK")
+        assert f"FAULT  {hosts.addresses[2]}: " in late.stderr
+        committed = max(it.get("committed", 0) for it in hosts.status()["members"])
+
+        waiting = threads.submit(hosts.json, "status", "--wait")
+        hosts.serve([2])
+        assert min(it["applied"] for it in waiting.result()["members"]) >= committed
+        assert " INFO concoord: " in hosts.log(2)
+        assert "concoord_server" not in hosts.log(2)
 
 
 @pytest.mark.parametrize("seconds", [0, 0.005])
@@ -283,6 +301,20 @@ def test_rule_of_a_schedule_can_be_set_again_after_a_reset(tmp_path, monkeypatch
             schedule.take().complete()
             schedule.pause()
             schedule.resume()
+
+
+def test_status_does_not_blame_the_others_for_a_replica_that_is_cut_off():
+    require("root", "nft")
+    with concoord.testing.Cluster(durable=True, separate_hosts=True) as cluster:
+        cut_off = cluster.replicas.index(cluster.leader) - 1
+        cluster.partition([cut_off % 3], [(cut_off + 1) % 3, (cut_off + 2) % 3])
+        expected = {
+            "address": cluster.replicas[cut_off].address,
+            "cause": "not_ready",
+            "text": "it has no contact with the leader; the other replicas serve calls",
+        }
+        until(lambda: "quorum lost" in cluster.replicas[cut_off].log())
+        until(lambda: cluster.status()["health"]["faults"] == [expected])
 
 
 def test_cut_link_is_named_and_allows_no_force_solo():

@@ -231,7 +231,7 @@ def test_cluster_without_its_default_class_needs_no_python_and_gains_members(sit
     assert site.json("call", "increment", "--class", "Counter")
     assert "has no default class" in site.error("call", "texts")
     assert site.json("status")["object"] == ""
-    assert site.run("status")[0].startswith("only built-in classes  cluster")
+    assert " hosts only built-in classes\n" in site.run("status")[0]
     assert site.json("objects") == [{"class": COUNTER, "name": ""}]
     site.run("snapshot", "save", "../backup")
     site.kill()
@@ -290,7 +290,7 @@ def test_classes_are_listed_and_their_source_is_written(site: Classes) -> None:
     ready_made = {"concoord/object/schedule.py", "concoord/object/_timetable.py"}
     assert set(listed["code"]) == {"Python", "chat.py", "shop.py", *ready_made}
     assert site.json("status")["classes"] == ["chat.Channel", "shop.Cart", SCHEDULE]
-    assert site.run("status")[0].startswith(f"chat.Channel, shop.Cart, {SCHEDULE}  cluster")
+    assert f" hosts chat.Channel, shop.Cart, {SCHEDULE}\n" in site.run("status")[0]
     row = site.run("classes")[0].splitlines()[1].split()
     assert row == ["chat.Channel", "hosted,", "default", "2", "chat.Room"]
     assert not site.json("upgrade", "Cart", where="copy")["upgraded"]

@@ -17,6 +17,18 @@ pub enum Expiry {
 }
 
 impl Expiry {
+    /// Returns the first moment at which the token is invalid.
+    #[must_use]
+    pub fn end(self) -> Timestamp {
+        match self {
+            Self::EndOf(day) => day
+                .tomorrow()
+                .and_then(|next| TimeZone::UTC.to_timestamp(next.into()))
+                .unwrap_or(Timestamp::MAX),
+            Self::At(time) => time,
+        }
+    }
+
     /// Returns whether the token has expired.
     #[must_use]
     pub fn has_passed(self, now: Timestamp) -> bool {

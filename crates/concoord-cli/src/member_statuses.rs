@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use concoord::{Attempts, Bootstrap, Client, Error, Options, Status, status_of};
-use concoord_protocol::host::FORCE_SOLO_ADVICE;
+use concoord_protocol::host::ELECTING;
 use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, Role, View};
@@ -16,6 +16,9 @@ use crate::replica_connection::{CONNECT_TIMEOUT, ReplicaConnection};
 
 const WAITING_ADVICE: &str = "the replicas wait for their cluster. If all have lost their data, \
                               their logs show the `concoord snapshot restore` that they need";
+
+/// Replaces what a member says about the whole cluster, if the others prove that wrong.
+const ISOLATED: &str = "it has no contact with the leader; the other replicas serve calls";
 
 /// Short, since it only serves to choose the advice after a failure.
 const HELLO_TIMEOUT: Duration = Duration::from_millis(300);
@@ -32,12 +35,18 @@ pub(crate) fn show_cluster(
 ) -> Result<(), Failure> {
     // Any member knows the others, even if it is not ready itself.
     let first = first(boot, timeout)?;
-    let Some(view) = first.view.clone() else {
+    let Some(mut view) = first.view.as_ref() else {
         return Err(Failure::new(Exit::NotReady, reason(&first)));
     };
-    let mut answers = ask_all(boot, &view, timeout);
-    remove_needless_advice(&mut answers);
-    show(&view, class_names(boot, &answers, timeout).as_deref(), &answers);
+    let mut answers = ask_all(boot, view, timeout);
+    // A replica that is cut off may have missed a change of the members.
+    let newer = newest_view(view, &answers);
+    if let Some(newer) = &newer {
+        view = newer;
+        answers = ask_all(boot, view, timeout);
+    }
+    correct_reasons_of_isolated_members(&mut answers);
+    show(view, class_names(boot, &answers, timeout).as_deref(), &answers);
     for (member, _, answer) in &answers {
         // A witness may be ready, too, but it serves no calls.
         if !member.witness && answer.as_ref().is_ok_and(|status| status.ready) {
@@ -56,11 +65,24 @@ pub(crate) fn wait_for_any(boot: &str, timeout: Duration) -> Result<(), Failure>
     }
 }
 
-/// A replica that is cut off advises `force-solo`. That would lose calls if the others have a leader.
-fn remove_needless_advice(answers: &mut [Answered<'_>]) {
-    if answers.iter().any(|(.., answer)| answer.as_ref().is_ok_and(|status| status.ready)) {
-        for status in answers.iter_mut().filter_map(|(.., answer)| answer.as_mut().ok()) {
-            status.reason = status.reason.replace(FORCE_SOLO_ADVICE, "");
+/// Returns the newest view in the answers, if that is newer than `known`.
+fn newest_view(known: &View, answers: &[Answered<'_>]) -> Option<View> {
+    let statuses = answers.iter().filter_map(|(.., answer)| answer.as_ref().ok());
+    let views = statuses.filter_map(|status| status.view.as_ref());
+    let newer = views.filter(|view| view.id().is_ahead_of(&known.id()));
+    newer.max_by_key(|view| (view.recovery_epoch, view.number)).cloned()
+}
+
+/// A replica that is cut off believes that the cluster has no leader or no quorum, blames the others,
+/// and advises `force-solo`. All that is wrong while another replica is ready.
+fn correct_reasons_of_isolated_members(answers: &mut [Answered<'_>]) {
+    if !answers.iter().any(|(.., answer)| answer.as_ref().is_ok_and(|status| status.ready)) {
+        return;
+    }
+    for status in answers.iter_mut().filter_map(|(.., answer)| answer.as_mut().ok()) {
+        // Releases 2.3 and 2.4 word the lack of a quorum differently, but both have these words.
+        if status.reason.contains("calls continue when") || status.reason.starts_with(ELECTING) {
+            status.reason = ISOLATED.into();
         }
     }
 }

@@ -7,5 +7,7 @@ pub(crate) mod disk_status;
 pub(crate) mod history_status;
 pub(crate) mod holders;
 pub(crate) mod host_status;
+pub(crate) mod link_faults;
 pub(crate) mod state;
 pub(crate) mod time;
+pub(crate) mod token_status;

@@ -94,6 +94,8 @@ pub enum PeerMessage {
     /// The next bytes of the frames that have waited for the link. The server joins them, so the core
     /// never gets this.
     Piece(Bytes),
+    /// Replaces [`PeerMessage::Health`] from cluster version 5 on.
+    TimedHealth(Box<HealthReport>, LinkTiming),
 }
 
 impl PeerMessage {
@@ -104,7 +106,14 @@ impl PeerMessage {
         if let Self::Consensus(envelope) = self {
             return envelope.is_urgent();
         }
-        matches!(self, Self::Health(_) | Self::ActiveSessions(_))
+        matches!(self, Self::Health(_) | Self::TimedHealth(..) | Self::ActiveSessions(_))
+    }
+
+    /// Whether this is a health report or its tracer. Members send these at intervals, even if they
+    /// receive nothing.
+    #[must_use]
+    pub const fn is_health_report(&self) -> bool {
+        matches!(self, Self::Health(_) | Self::TimedHealth(..) | Self::Tracer(_))
     }
 }
 
@@ -131,6 +140,17 @@ pub struct HealthReport {
     pub worker: Option<WorkerHealth>,
     /// The time that it uses; `None` until it has heard the clocks of a majority.
     pub agreed_ms: Option<u64>,
+}
+
+/// What the receiver of a health report needs to measure its link with the sender.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkTiming {
+    /// The [`HealthReport::sent_at`] of the receiver's last report, plus the time since that report
+    /// has arrived. The receiver subtracts this from its local time, and gets the round trip. `None`
+    /// if the sender has no recent report of the receiver.
+    pub echo: Option<Duration>,
+    /// For how long the sender has sent all its health reports on time.
+    pub punctual_for: Duration,
 }
 
 /// How the worker of a member is doing.

@@ -63,6 +63,7 @@ use concoord_protocol::address::Address;
 use concoord_protocol::call::ConnectionId;
 use concoord_protocol::code::UpgradeId;
 use concoord_protocol::error::ExternalError;
+use concoord_protocol::host::Rounded;
 use concoord_protocol::message::{
     AdminRequest, Answer, ClientHello, PeerHello, Purpose, Request, StepProgress, Welcome,
 };
@@ -297,6 +298,7 @@ impl Replica {
             | Request::History
             | Request::Activity
             | Request::Retention
+            | Request::Tokens
             | Request::Tables(_)
             | Request::Backup => {
                 self.requests.handle(connection, request, self.base.facts(), &mut self.actions);
@@ -327,11 +329,14 @@ impl Replica {
             return;
         }
         let now = base.now();
-        if !matches!(message, PeerMessage::Health(_) | PeerMessage::Tracer(_)) {
+        if !message.is_health_report() {
             base.liveness.heard(from, now);
         }
         match message {
-            PeerMessage::Health(report) => base.health_reports.add(from, *report),
+            PeerMessage::Health(report) => base.health_reports.add(from, *report, None),
+            PeerMessage::TimedHealth(report, timing) => {
+                base.health_reports.add(from, *report, Some(timing));
+            }
             PeerMessage::Tracer(sent_at) => base.health_reports.add_tracer(from, sent_at),
             // The server joins the pieces. Only cluster versions up to 3 have the other messages.
             PeerMessage::Piece(_)
@@ -559,6 +564,7 @@ impl Replica {
 
     fn tick_member(&mut self) {
         if self.base.clock.is_every(self.base.timing().heartbeat as u64) {
+            self.base.health_reports.outages.note_round(self.base.now());
             for (member, _) in &self.base.view().members {
                 self.health.want_health_report(member.id);
             }
@@ -647,9 +653,13 @@ impl Replica {
     /// of the consensus, and returns the actions. Calls go into as few log entries as possible.
     /// `now` is monotonic time from any start, `wall_ms` is milliseconds since 1970.
     pub fn turn(&mut self, now: Duration, wall_ms: u64, actions: &mut Vec<Action>) {
+        let last_turn = self.base.clock.started().map(|_| self.base.now());
         let was_paused = self.base.clock.advance(now, wall_ms, self.base.config().election_timeout);
         self.base.agree_on_time();
         if was_paused {
+            if let Some(last_turn) = last_turn {
+                self.note_pause(self.base.now() - last_turn);
+            }
             // Disk and worker were not slow during the pause.
             self.health.reset(self.base.now());
             let now = self.base.now();
@@ -677,6 +687,20 @@ impl Replica {
         actions
             .extend(self.base.machine.take_history(self.base.applied_index).map(Action::History));
         self.actions.move_to(actions);
+    }
+
+    /// Logs that this replica has had no turn for this time.
+    fn note_pause(&mut self, time: Duration) {
+        // A replica without peers is often paused on purpose, as by Ctrl-Z or a debugger.
+        let has_peers = self.base.view().members.len() > 1;
+        let is_long = time >= self.base.config().dead_timeout;
+        let level = if has_peers && is_long { Level::WARN } else { Level::INFO };
+        let text = format!(
+            "this replica was paused for {}: its process or its host was suspended, or got no \
+             processor time",
+            Rounded(time)
+        );
+        self.actions.note(level, text);
     }
 
     /// Records that a test has moved the time of the whole cluster by `offset_ms` milliseconds.
@@ -992,6 +1016,7 @@ impl Replica {
                         | PeerMessage::Forward(_)
                         | PeerMessage::ActiveSessions(_)
                         | PeerMessage::Health(_)
+                        | PeerMessage::TimedHealth(..)
                         | PeerMessage::Tracer(_)
                 )
                 | Event::Done(..)

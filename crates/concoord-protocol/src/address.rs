@@ -19,6 +19,13 @@ pub enum Address {
     Name(Arc<str>, u16),
 }
 
+/// Returns whether this is the address of a folder that `concoord.open` serves. Its replica has only
+/// Unix sockets. These addresses are in `100::/64`, which no network routes (RFC 6666).
+#[must_use]
+pub const fn is_folder_address(address: SocketAddr) -> bool {
+    matches!(address, SocketAddr::V6(it) if matches!(it.ip().segments(), [0x100, 0, 0, 0, ..]))
+}
+
 /// A text that is no [`Address`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("write HOST:PORT, such as db1.example.com:14000, 10.0.0.1:14000 or [fd00::1]:14000")]

@@ -1,6 +1,6 @@
 //! The *notes* of a [`Code`]: generated files among its sources, with facts that later code needs.
 //!
-//! Workers write and read the notes; `concoord/_base/code_notes.py` lists them. Notes are no part of the
+//! Workers write and read most notes; `concoord/_base/code_notes.py` lists those. Notes are no part of the
 //! fingerprint. Workers of release 2.3 would count them as source files, so a cluster stores notes only
 //! from version 5 on.
 
@@ -12,6 +12,9 @@ const NOTES: &str = "concoord/notes/";
 
 /// The note with all migrations that have run.
 pub const RUN_MIGRATIONS: &str = "concoord/notes/run_migrations.py";
+
+/// The note with the digests of earlier versions of the source files. `concoord upgrade` writes it.
+pub const EARLIER_FILES: &str = "concoord/notes/earlier_files.py";
 
 /// The folder of the *outlines*. An outline describes the classes of one module as data, such as the
 /// fields of a dataclass. With the outlines, objects can be converted although their old code no longer

@@ -9,9 +9,19 @@ use serde::{Deserialize, Serialize};
 use crate::address::Address;
 
 /// The advice that a replica appends to its message when it has no quorum. The replica can't know
-/// whether the other members still serve without it, so `concoord status` removes the advice if
+/// whether the other members still serve without it, so `concoord status` replaces the message if
 /// they do.
 pub const FORCE_SOLO_ADVICE: &str = ". If they have lost their data, run `concoord force-solo`";
+
+/// What a replica says while it knows no leader. `concoord status` replaces this text if the other
+/// members have one.
+pub const ELECTING: &str = "no leader at the moment, the replicas are electing one";
+
+/// A replica remembers the outages of its links for this time.
+pub const OUTAGE_MEMORY: Duration = Duration::from_mins(5);
+
+/// A replica remembers the repairs of its lagging worker for this time.
+pub const REPAIR_MEMORY: Duration = Duration::from_mins(15);
 
 /// A replica's report about the health of its host, for `concoord status` and `concoord clock`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +37,18 @@ pub struct HostReport {
     pub entry_ms: u64,
     /// How far the replica's worker lags behind the fastest worker among the voters.
     pub worker_behind: Duration,
+}
+
+impl HostReport {
+    /// Removes or replaces the faults that a client of protocol version 4 can't decode.
+    pub fn limit_to_version_4(&mut self) {
+        for fault in &mut self.faults {
+            if let HostFault::CatchingUp(time) = *fault {
+                *fault = HostFault::WorkerBehind(time);
+            }
+        }
+        self.faults.retain(|it| !matches!(it, HostFault::Link(..) | HostFault::RepeatedRepairs(_)));
+    }
 }
 
 /// A way in which a running replica works worse than the other members.
@@ -60,11 +82,59 @@ pub enum HostFault {
     /// The replica's clock is behind the clock of the voter with this address, by this duration. No
     /// majority of the voters shows which of the two clocks is right.
     ClocksApart(Address, Duration),
+    /// The worker lags by this time, and has not been level with the others since its start, a
+    /// repair, or an outage. This and the following faults need version 5.
+    CatchingUp(Duration),
+    /// The link with the member at this address is bad. The cause may be at either end.
+    Link(Address, LinkFault),
+    /// The worker has lagged so far that the replica took the leader's state. The value is how often
+    /// that happened within [`REPAIR_MEMORY`].
+    RepeatedRepairs(u32),
+}
+
+/// A fault of a link between two members, which both ends may report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum LinkFault {
+    /// A round trip takes this long.
+    Delayed(Duration),
+    /// The link fails again and again.
+    Flapping {
+        /// The number of outages within [`OUTAGE_MEMORY`].
+        outages: u32,
+        /// The time since the end of the last outage.
+        since_last: Duration,
+    },
+}
+
+impl LinkFault {
+    /// Returns the name of this kind of fault in JSON output and metrics.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Delayed(_) => "slow_link",
+            Self::Flapping { .. } => "flapping_link",
+        }
+    }
+
+    /// Describes the fault for one end of the link. `others` names the other end.
+    #[must_use]
+    pub fn describe(self, others: impl fmt::Display) -> String {
+        match self {
+            Self::Delayed(time) => {
+                format!("its link with {others} is slow: a round trip takes {}", Rounded(time))
+            }
+            Self::Flapping { outages, since_last } => format!(
+                "its link with {others} has failed {outages} times in {}, last {} ago",
+                Rounded(OUTAGE_MEMORY),
+                Rounded(since_last)
+            ),
+        }
+    }
 }
 
 impl HostFault {
     /// All names that [`HostFault::name`] can return.
-    pub const NAMES: [&str; 9] = [
+    pub const NAMES: [&str; 11] = [
         "slow_worker",
         "failed_worker",
         "slow_disk",
@@ -74,6 +144,8 @@ impl HostFault {
         "broken_link",
         "wrong_clock",
         "time_ahead",
+        "flapping_link",
+        "repeated_repairs",
     ];
 
     /// Returns the name of this kind of fault in JSON output and metrics. Related faults share a
@@ -81,7 +153,7 @@ impl HostFault {
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
-            Self::WorkerBehind(_) | Self::SlowWorker(_) => "slow_worker",
+            Self::WorkerBehind(_) | Self::SlowWorker(_) | Self::CatchingUp(_) => "slow_worker",
             Self::FailedWorker(_) => "failed_worker",
             Self::SlowDisk(_) => "slow_disk",
             Self::FullDisk => "full_disk",
@@ -90,6 +162,8 @@ impl HostFault {
             Self::BrokenLink(_) => "broken_link",
             Self::WrongClock(_) | Self::ClocksApart(..) => "wrong_clock",
             Self::TimeAhead(_) => "time_ahead",
+            Self::Link(_, fault) => fault.name(),
+            Self::RepeatedRepairs(_) => "repeated_repairs",
         }
     }
 }
@@ -97,12 +171,21 @@ impl HostFault {
 impl fmt::Display for HostFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::WorkerBehind(time) => write!(
+            Self::WorkerBehind(time) => {
+                write!(f, "its worker is slower than the others, and is {} behind", Rounded(*time))
+            }
+            Self::CatchingUp(time) => write!(
                 f,
-                "its worker is slower than the others, or is still catching up after a start or a \
-                 repair: it is {} behind",
+                "its worker is catching up after a start, a repair or an outage, and is {} behind",
                 Rounded(*time)
             ),
+            Self::RepeatedRepairs(count) => write!(
+                f,
+                "its worker can't keep up, so it has copied the leader's state {count} times in {}. \
+                 Check the load and the CPU quota of that host",
+                Rounded(REPAIR_MEMORY)
+            ),
+            Self::Link(other, fault) => f.write_str(&fault.describe(other)),
             Self::SlowWorker(factor) => {
                 write!(f, "its worker is slower than the others, by a factor of {factor}")
             }
@@ -156,5 +239,24 @@ impl fmt::Display for Rounded {
             7200..172_800 => write!(f, "{:.0} h", seconds / 3600.0),
             _ => write!(f, "{:.0} days", seconds / 86_400.0),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_of_version_4_gets_only_faults_that_it_knows() {
+        let time = Duration::from_secs(3);
+        let faults = vec![
+            HostFault::Link(([127, 0, 0, 1], 1).into(), LinkFault::Delayed(time)),
+            HostFault::CatchingUp(time),
+            HostFault::RepeatedRepairs(2),
+            HostFault::FullDisk,
+        ];
+        let mut report = HostReport { faults, ..HostReport::default() };
+        report.limit_to_version_4();
+        assert_eq!(report.faults, [HostFault::WorkerBehind(time), HostFault::FullDisk]);
     }
 }

@@ -32,6 +32,7 @@ pub mod restore;
 pub mod retention;
 pub mod search;
 pub mod state_part;
+pub mod token_report;
 pub mod transaction;
 pub mod unit;
 pub mod value;

@@ -19,7 +19,8 @@
 //! 5. The authenticator checks the tokens of open connections five times a second. It closes a
 //!    connection if its token has expired or was revoked, or if its key was removed.
 //!
-//! The [`AuditLog`] records refusals, and the requests of operators.
+//! The [`AuditLog`] records refusals, and the requests of operators. `token_watch` remembers the tokens
+//! that end soon, and the clients that were refused.
 //!
 //! # Invariants
 //!
@@ -36,6 +37,7 @@ mod authorizer;
 mod keys;
 mod listings;
 mod searched_fields;
+mod token_watch;
 
 pub(crate) use self::audit::{AuditLog, Source};
 pub(crate) use self::authenticator::Authenticator;

@@ -187,6 +187,7 @@ impl ClientConnection {
                 | Request::Activity
                 | Request::Differences
                 | Request::Host
+                | Request::Tokens
                 | Request::Deadline(..)
                 | Request::Window
                 | Request::ReadAtFollowers

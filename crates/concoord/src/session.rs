@@ -640,6 +640,7 @@ impl Session {
             | Answer::Part(_)
             | Answer::Differences(_)
             | Answer::Host(_)
+| Answer::Tokens(_)
             | Answer::Disk(_) | Answer::Retention(_) | Answer::NoBackup(_) => {}
         }
         self.restart_answer_timeout(now);

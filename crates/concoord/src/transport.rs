@@ -40,13 +40,7 @@ pub use self::memory::{
 };
 #[cfg(feature = "tokio")]
 pub use self::unix_socket::{UnixReader, UnixWriter};
-
-/// Returns whether this is the address of a folder that `concoord.open` serves. Its replica has only
-/// Unix sockets. These addresses are in `100::/64`, which no network routes (RFC 6666).
-#[must_use]
-pub const fn is_folder_address(address: SocketAddr) -> bool {
-    matches!(address, SocketAddr::V6(it) if matches!(it.ip().segments(), [0x100, 0, 0, 0, ..]))
-}
+pub use concoord_protocol::address::is_folder_address;
 
 /// Listens for clients of this host, in addition to the TCP socket of a replica at that address.
 /// The listener does not block.

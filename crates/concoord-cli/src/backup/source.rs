@@ -20,6 +20,7 @@ use crate::backup::scratch_store::no_room;
 use crate::backup::transfer::{self, BUFFER_BYTES, progress};
 use crate::exit::{Exit, Failure};
 use crate::options::cluster::ClusterOptions;
+use crate::options::cluster::file_of_removed_keys;
 use crate::options::typed_time::time_ms;
 use crate::replica_connection::ReplicaConnection;
 
@@ -172,11 +173,23 @@ impl Source {
             (_, Err(error)) if is_named => format!("the signature can't be checked: {error}"),
             (Origin::FileOrArchive, _) => format!(
                 "no key in {} has signed {}, and a backup can run code. If you know its origin, use \
-                 --trust, or name the key file of its cluster with --key{missing}",
+                 --trust, or name the key file of its cluster with --key{missing}{}",
                 key_file.display(),
-                self.name
+                self.name,
+                advice_for_removed_keys(key_file)
             ),
         };
         Err(Failure::new(Exit::Refused, text))
     }
+}
+
+/// Names the keys that `concoord key remove` has taken from this key file, if there are any.
+fn advice_for_removed_keys(key_file: &Path) -> String {
+    let Ok(removed) = KeyStore::load(&file_of_removed_keys(key_file)) else { return String::new() };
+    let ids = Vec::from_iter(removed.ring().keys().map(|key| key.public().id()));
+    format!(
+        ". Data from before a key rotation has the signature of a removed key ({}). For an archive, \
+         `concoord archive verify` checks those signatures, too",
+        ids.join(", ")
+    )
 }

@@ -1,5 +1,7 @@
 //! `concoord status`: shows the status of each member of a cluster.
 
+mod waiting;
+
 use std::time::Duration;
 
 use concoord::{REFUSED, Status};
@@ -22,8 +24,9 @@ use crate::text::disk_status;
 use crate::text::history_status;
 use crate::text::host_status::{self, Verdict};
 use crate::text::time::{ago, in_words, utc};
+use crate::text::token_status;
 
-/// Maximum number of classes in the first line.
+/// Maximum number of classes in the line that describes the cluster.
 const CLASSES_SHOWN_MAX: usize = 6;
 
 #[derive(Debug, clap::Args)]
@@ -37,9 +40,29 @@ pub(crate) struct Options {
     /// How long to wait for each replica
     #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "2s")]
     timeout: Duration,
+    /// First wait until another host may be stopped, for at most this time
+    ///
+    /// That is so once the cluster would survive another failure, and its healthy voters have caught up.
+    /// If the time runs out, the exit code is 9. Without a value, the time is 5m.
+    #[arg(long, value_parser = seconds, value_name = "DURATION", num_args = 0..=1, default_missing_value = "5m")]
+    wait: Option<Duration>,
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    let Some(limit) = options.wait else { return show(options) };
+    let may_stop_a_host = waiting::wait(&options.cluster.bootstrap(), options.timeout, limit)?;
+    show(options)?;
+    if may_stop_a_host {
+        return Ok(());
+    }
+    let waited = in_words(limit.as_secs());
+    Err(Failure::new(
+        Exit::NotReady,
+        format!("after {waited}, it is still not safe to stop a host"),
+    ))
+}
+
+fn show(options: &Options) -> Result<(), Failure> {
     let mut divergences = Vec::new();
     let (boot, timeout) = (options.cluster.bootstrap(), options.timeout);
     if timeout > REFUSED {
@@ -55,12 +78,16 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         let differences = differences::ask(&boot, statuses.clone().map(|(it, _)| it), timeout);
         let hosts = host_status::ask(&boot, statuses.clone().map(|(_, it)| &it.replica), timeout);
         let verdict = Verdict::new(answers, &hosts);
+        let tokens = token_status::ask(&boot, statuses.clone().map(|(_, it)| &it.replica), timeout);
+        let serving_leader =
+            leader(view, answers).filter(|_| statuses.clone().any(|(_, it)| it.ready));
         let histories = history_status::ask(&boot, statuses, timeout);
         let mut json = to_json(view, classes, answers);
         if let Json::Object(fields) = &mut json {
             fields
                 .insert("quotas".into(), quotas.as_ref().map(concoord_json::quotas_to_json).into());
             fields.insert("health".into(), verdict.to_json());
+            fields.insert("tokens".into(), token_status::to_json(&tokens));
             fields.insert("archive".into(), archive_status::to_json(&archives));
             fields.insert("differences".into(), differences::to_json(&differences));
             fields.insert("disks".into(), disk_status::to_json(&disks));
@@ -72,14 +99,15 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
             }),
             history_status::to_line(&histories),
             disk_status::to_line(&disks),
-            archive_status::to_line(&archives),
+            archive_status::to_line(&archives, serving_leader),
         ];
         let lines: Vec<_> = lines.into_iter().flatten().collect();
         let difference_lines = differences::to_lines(&differences);
+        let verdict_lines = [verdict.to_lines(), token_status::to_lines(&tokens)].concat();
         say_result(
             options.json,
             &json,
-            &to_text(view, classes, &verdict, &difference_lines, &lines, answers),
+            &to_text(view, classes, &verdict_lines, &difference_lines, &lines, answers),
         );
     })?;
     if divergences.is_empty() {
@@ -153,8 +181,11 @@ pub(crate) fn when_and_why(removed: &Removed) -> String {
     format!("{}: {}", ago(removed.at_ms), removed.reason)
 }
 
-/// Names the default class, unless it was removed, and the first of the others.
+/// Names the first classes that are not built in, beginning with the default class. A built-in default
+/// class is named only if the cluster has no others, since a cluster from a folder never uses it.
 fn classes_in_words(default: &str, own: &[String]) -> String {
+    let default =
+        if own.is_empty() || own.iter().any(|class| class == default) { default } else { "" };
     let others = own.iter().map(String::as_str).filter(|class| *class != default);
     let mut all = std::iter::once(default).chain(others).filter(|class| !class.is_empty());
     let shown = Vec::from_iter(all.by_ref().take(CLASSES_SHOWN_MAX)).join(", ");
@@ -193,7 +224,7 @@ pub(crate) fn leader<'a>(view: &'a View, answers: &[Answered<'_>]) -> Option<&'a
 fn to_text(
     view: &View,
     classes: Option<&[String]>,
-    verdict: &Verdict<'_>,
+    verdict_lines: &[String],
     difference_lines: &[String],
     usage_lines: &[String],
     answers: &[Answered<'_>],
@@ -230,25 +261,22 @@ fn to_text(
         rows.push(row);
     }
     let divergences = find_divergences(view, answers);
-    let mut summary = if !divergences.is_empty() {
+    let divergence = if !divergences.is_empty() {
         format!("DIVERGED  {}", list(&divergences))
     } else if difference_lines.is_empty() {
         "divergence: none found".to_owned()
     } else {
         "divergence: none now, but within the last day".to_owned()
     };
-    // Scripts find the other lines by their positions.
-    for line in difference_lines.iter().chain(usage_lines).chain(&verdict.to_lines()) {
-        summary += &format!("\n{line}");
-    }
+    let mut lines = [verdict_lines, &[divergence], difference_lines, usage_lines].concat();
     // Without the list, a cluster that has no default class may still have others.
     let class = default_class(answers).filter(|class| classes.is_some() || !class.is_empty());
-    let mut text = format!(
-        "{}  {}\n{summary}\n\n{}",
-        escape::line(&classes_in_words(class.unwrap_or("?"), classes.unwrap_or_default())),
-        title(view),
-        table(&rows)
-    );
+    let classes = classes_in_words(class.unwrap_or("?"), classes.unwrap_or_default());
+    lines.push(format!("cluster {} hosts {}", view.cluster, escape::line(&classes)));
+    if view.recovery_epoch > 0 {
+        lines.push(recovery(view));
+    }
+    let mut text = format!("{}\n\n{}", lines.join("\n"), table(&rows));
     let dns = dns_statuses(answers);
     if !dns.is_empty() {
         text += &format!("\n\n{}", dns.join("\n"));
@@ -280,14 +308,20 @@ fn of_object(member: &Member, text: impl FnOnce() -> String) -> String {
     if member.witness { "-".into() } else { text() }
 }
 
-/// Describes the cluster. If one replica continued it alone, this includes when and why.
+/// Describes the cluster for `concoord members`.
 pub(crate) fn title(view: &View) -> String {
-    let View { cluster, number, recovery_epoch, fork, .. } = view;
-    let mut title = format!("cluster {cluster}  view {number}  recovery epoch {recovery_epoch}");
+    format!("cluster {}  view {}  {}", view.cluster, view.number, recovery(view))
+}
+
+/// Names the recovery epoch. If one replica continued the cluster alone, or a backup was restored, this
+/// includes when and why.
+fn recovery(view: &View) -> String {
+    let View { recovery_epoch, fork, .. } = view;
+    let mut text = format!("recovery epoch {recovery_epoch}");
     if fork.cause != Cause::Started {
-        title += &format!(" ({} at {})", fork.cause, utc(fork.since_ms));
+        text += &format!(" ({} at {})", fork.cause, utc(fork.since_ms));
     }
-    title
+    text
 }
 
 pub(crate) fn to_json(view: &View, classes: Option<&[String]>, answers: &[Answered<'_>]) -> Json {
@@ -399,7 +433,7 @@ mod tests {
     }
 
     fn text_of(view: &View, answers: &[Answered<'_>]) -> String {
-        to_text(view, None, &Verdict::new(answers, &Vec::new()), &[], &[], answers)
+        to_text(view, None, &Verdict::new(answers, &Vec::new()).to_lines(), &[], &[], answers)
     }
 
     fn view() -> View {
@@ -428,10 +462,10 @@ mod tests {
             (&c, Role::Learner, Err("nothing listens there".to_owned())),
         ];
         let expected = "\
-concoord.object.counter.Counter  cluster 0000000000c0ffee  view 3  recovery epoch 0
-divergence: none found
 health: a majority needs all 2 voters
 FAULT  127.0.0.1:14002: nothing listens there
+divergence: none found
+cluster 0000000000c0ffee hosts concoord.object.counter.Counter
 
 REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS  CALLS/S  UP
 127.0.0.1:14000  follower       12  0000000000000abc         1        0  12 345        7  61 s
@@ -442,6 +476,37 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
         assert_eq!(json["leader"], "127.0.0.1:14001");
         assert_eq!(json["members"][2]["unreachable"], "nothing listens there");
         assert_eq!(json["members"][0]["calls"], 12_345);
+    }
+
+    #[test]
+    fn built_in_default_class_is_not_named_beside_own_classes() {
+        let own = ["shop.Order".to_owned(), "shop.Product".to_owned()];
+        assert_eq!(
+            classes_in_words("concoord.object.counter.Counter", &own),
+            "shop.Order, shop.Product"
+        );
+        assert_eq!(classes_in_words("shop.Product", &own), "shop.Product, shop.Order");
+    }
+
+    #[test]
+    fn wait_ends_when_the_voters_have_run_what_was_committed_at_the_first_good_verdict() {
+        let view = view();
+        let members = [0, 1, 2].map(member);
+        let mut readiness = waiting::Readiness::default();
+        let mut obstacle = |committed, applied_at_last, is_last_ready| {
+            let mut statuses =
+                [0, 1, 2].map(|n| Status { committed, applied: committed, ..status(n, &view) });
+            statuses[2].applied = applied_at_last;
+            statuses[2].ready = is_last_ready;
+            let answers =
+                members.iter().zip(statuses).map(|(it, status)| (it, Role::Voter, Ok(status)));
+            let answers = Vec::from_iter(answers);
+            readiness.obstacle(&Verdict::new(&answers, &Vec::new()), &answers)
+        };
+        assert_eq!(obstacle(20, 10, true).unwrap(), "127.0.0.1:14002 has not run all calls yet");
+        assert!(obstacle(30, 20, false).unwrap().starts_with("AT RISK"));
+        assert!(obstacle(40, 30, true).is_some());
+        assert_eq!(obstacle(50, 40, true), None, "new calls don't prolong the wait");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! and removes classes.
 
 mod backups;
+mod earlier_files;
 mod former_names;
 pub(crate) mod new_code;
 mod plan;
@@ -191,12 +192,18 @@ fn plan_and_carry_out(options: &Options, installed: Option<&Path>) -> Result<(),
         return Err(Failure::new(Exit::Refused, text));
     }
     let python = python::choose(options.python.as_deref(), installed);
-    let (plan, new, findings) = if options.rollback {
+    let (plan, mut new, findings) = if options.rollback {
         let (plan, new) = rollback::plan(&client, &cluster, options.delete_objects)?;
         (plan, new, Findings::default())
     } else {
         plan_from_files(options, &client, &cluster, &python)?
     };
+    if has_notes {
+        let returning = earlier_files::carry_over(old, &mut new);
+        if !returning.is_empty() && !options.rollback {
+            options.report().earlier_files(returning);
+        }
+    }
     let refusal = report_findings(options, &findings, &plan, &python)?;
     carry_out(options, &client, &cluster, (&plan, &new), refusal)?;
     // This comes last, since it needs a worker that answers, and a fix must not wait for it.

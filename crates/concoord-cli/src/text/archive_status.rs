@@ -40,11 +40,15 @@ pub(crate) fn ask<'a>(
     members.filter_map(|it| Some((&it.address, retention(boot, it, timeout)?.archive))).collect()
 }
 
-/// Returns `None` if no member has an archive.
-pub(crate) fn to_line(archives: &Archives<'_>) -> Option<String> {
+/// Returns `None` if no member has an archive. `leader` is the leader if the cluster serves calls.
+pub(crate) fn to_line(archives: &Archives<'_>, leader: Option<&Address>) -> Option<String> {
     let ArchiveStatus { url, interval, lag, .. } =
         archives.iter().filter_map(|it| it.1.as_ref()).max_by_key(|it| it.lag)?;
+    let leader_has_archive =
+        archives.iter().any(|(address, archive)| Some(*address) == leader && archive.is_some());
     let mut parts = vec![match *lag {
+        // The leader has passed its role on while the members were asked one after the other.
+        None if leader_has_archive => format!("archive: {url} is being taken over by a new leader"),
         None => format!("ARCHIVE STOPPED  no leader uploads to {url}"),
         Some(Duration::ZERO) => format!("archive: {url} has all changes"),
         Some(lag) if lag > 3 * *interval => format!(
@@ -52,7 +56,7 @@ pub(crate) fn to_line(archives: &Archives<'_>) -> Option<String> {
             in_words(lag.as_secs())
         ),
         Some(lag) => format!(
-            "archive: {url} does not yet have the changes of the last {}",
+            "archive: {url} is on schedule; its next point adds the changes of the last {}",
             in_words(lag.as_secs())
         ),
     }];
@@ -71,4 +75,31 @@ pub(crate) fn to_json(archives: &Archives<'_>) -> Json {
     let of =
         |it: &Option<ArchiveStatus>| Json::from(it.as_ref().map(concoord_json::archive_to_json));
     archives.iter().map(|(address, it)| (address.to_string(), of(it))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archive_is_stopped_only_without_a_leader_that_could_upload() {
+        let [a, b] = ["a:1", "b:1"].map(|it| it.parse::<Address>().unwrap());
+        let idle = ArchiveStatus {
+            url: "/mnt".into(),
+            interval: Duration::from_mins(1),
+            ..ArchiveStatus::default()
+        };
+        let archives = vec![(&a, Some(idle.clone())), (&b, None)];
+        let line = |leader| to_line(&archives, leader).unwrap();
+        assert!(line(Some(&a)).starts_with("archive: /mnt is being taken over"));
+        assert!(line(Some(&b)).starts_with("ARCHIVE STOPPED"));
+        assert!(line(None).starts_with("ARCHIVE STOPPED"));
+
+        let uploading = ArchiveStatus { lag: Some(Duration::from_secs(51)), ..idle };
+        let line = to_line(&vec![(&a, Some(uploading))], Some(&a)).unwrap();
+        assert_eq!(
+            line,
+            "archive: /mnt is on schedule; its next point adds the changes of the last 51 s"
+        );
+    }
 }

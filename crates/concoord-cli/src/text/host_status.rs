@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use concoord_protocol::address::Address;
-use concoord_protocol::host::{HostFault, HostReport};
+use concoord_protocol::host::{HostFault, HostReport, LinkFault};
 use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, Role};
@@ -15,6 +15,10 @@ use serde_json::{Value as Json, json};
 use crate::member_statuses::Answered;
 use crate::options::cluster::with_address;
 use crate::replica_connection::ReplicaConnection;
+use crate::text::link_faults::{self, LinkReport};
+
+/// A flapping link is still named after this time without an outage, but its host counts as healthy.
+const CALM_LINK: Duration = Duration::from_secs(30);
 
 /// The `reason` in a ready member's status begins with this text while the member's checkpoints
 /// fail. All releases use the same text.
@@ -73,7 +77,9 @@ struct Finding<'a> {
 
 impl<'a> Verdict<'a> {
     pub(crate) fn new(answers: &[Answered<'a>], hosts: &Hosts<'_>) -> Self {
-        let findings = Vec::from_iter(answers.iter().flat_map(|answer| findings_of(answer, hosts)));
+        let mut findings =
+            Vec::from_iter(answers.iter().flat_map(|answer| findings_of(answer, hosts)));
+        findings.extend(link_findings(answers, hosts));
         let voters = answers.iter().filter(|(_, role, _)| *role == Role::Voter).map(|(it, ..)| *it);
         let is_well = |member: &&Member| {
             !findings.iter().any(|it| it.is_grave && *it.address == member.address)
@@ -91,6 +97,17 @@ impl<'a> Verdict<'a> {
         Self { tolerance, voters: count, findings }
     }
 
+    /// Whether the cluster would survive the failure of any further replica.
+    pub(crate) const fn survives_a_failure(&self) -> bool {
+        matches!(self.tolerance, Tolerance::Survives(_))
+    }
+
+    /// Whether the verdict counts on the member at this address.
+    pub(crate) fn is_healthy(&self, address: &Address) -> bool {
+        !self.findings.iter().any(|it| it.is_grave && it.address == address)
+    }
+
+    /// Returns the verdict, followed by a line for each fault.
     pub(crate) fn to_lines(&self) -> Vec<String> {
         let verdict = match self.tolerance {
             Tolerance::Down => "DOWN  no replica serves calls".into(),
@@ -151,12 +168,38 @@ fn findings_of<'a>((member, _, answer): &Answered<'a>, hosts: &Hosts<'_>) -> Vec
                 | HostFault::ClocksApart(..)
                 | HostFault::TimeAhead(_)
                 | HostFault::FailedWorker(_)
+                | HostFault::RepeatedRepairs(_)
         ),
     };
-    let mut findings = Vec::from_iter(reports.flat_map(|(_, report)| &report.faults).map(finding));
+    let faults = reports.flat_map(|(_, report)| &report.faults);
+    let own_faults = faults.filter(|fault| !matches!(fault, HostFault::Link(..)));
+    let mut findings = Vec::from_iter(own_faults.map(finding));
     if status.reason.starts_with(UNSAVED_WARNING) {
         let text = format!("its log can't shrink, since {}", status.reason);
         findings.push(Finding { address, cause: "unsaved_state", text, is_grave: false });
     }
     findings
+}
+
+/// Returns one finding for each host with slow or flapping links.
+fn link_findings<'a>(answers: &[Answered<'a>], hosts: &Hosts<'_>) -> Vec<Finding<'a>> {
+    let members = answers.iter().map(|(member, ..)| &member.address);
+    let find = |address: &Address| members.clone().find(|it| *it == address);
+    let mut reports = Vec::new();
+    for (reporter, report) in hosts {
+        for fault in &report.faults {
+            if let HostFault::Link(other, fault) = fault
+                && let (Some(reporter), Some(other)) = (find(reporter), find(other))
+            {
+                reports.push(LinkReport { reporter, other, fault: *fault });
+            }
+        }
+    }
+    let findings = link_faults::assign(reports).into_iter().map(|links| Finding {
+        address: links.host,
+        cause: links.fault.name(),
+        text: links.describe(),
+        is_grave: !matches!(links.fault, LinkFault::Flapping { since_last, .. } if since_last >= CALM_LINK),
+    });
+    findings.collect()
 }

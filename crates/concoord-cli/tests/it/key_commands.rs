@@ -95,6 +95,26 @@ fn keys_and_tokens_are_replaced_under_load_without_a_failed_call() {
 }
 
 #[test]
+fn removal_of_the_old_key_cuts_no_stream_between_replicas() {
+    let files = Files::new();
+    let replicas = files.cluster(&Host::with(vec![("CONCOORD_FORCE_TLS".into(), "1".into())]));
+    let run =
+        |line: &str| files.run(&format!("{line} -b {} --key ann", replicas[0].address)).unwrap();
+    // The first replica closes this client's connection in the same check in which it would close a stream.
+    files.run("key client web --call * --key ann -o web").unwrap();
+    let web = client(&format!("{}?key={}", replicas[0].address, files.path("web")), SOON);
+    web.increment().unwrap();
+    let (old, _) = files.keys("ann");
+    run("key rotate");
+    run("status --wait");
+    run(&format!("key remove {old}"));
+    let audit = || fs::read_to_string(files.path("audit")).unwrap();
+    until("the client is refused", || run("status").contains("it uses a removed key"));
+    run("status --wait");
+    assert!(!audit().contains(r#""identity":"replica""#), "{}", audit());
+}
+
+#[test]
 fn replica_that_has_missed_a_rotation_joins_and_is_not_locked_out() {
     let (files, host) = (Files::new(), Host::new());
     let first = host.start(&["--key", &files.path("a")]);

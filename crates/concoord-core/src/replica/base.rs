@@ -12,6 +12,7 @@ mod clock;
 mod facts;
 mod health_reports;
 mod liveness;
+mod outages;
 mod phase;
 
 use std::time::Duration;
@@ -21,6 +22,7 @@ use concoord_protocol::view::{Cause, ClusterId, ForkPoint, Member, Process, Repl
 use tracing::Level;
 
 pub(crate) use self::actions::Actions;
+use self::agreed_time::Reading;
 pub(crate) use self::borrows::{Capturing, Leader, Proposing};
 use self::clock::Clock;
 pub(crate) use self::facts::{Facts, OLDEST_LIVE_VERSION};
@@ -67,7 +69,7 @@ impl Base {
             machine: Machine::new(hosting, view).with_history(config.keeps_history && !witness),
             applied_index: 0,
             liveness: Liveness::default(),
-            health_reports: HealthReports::default(),
+            health_reports: HealthReports::new(config.heartbeat),
             config,
         }
     }
@@ -87,12 +89,10 @@ impl Base {
         if !self.phase.has_joined() || state.view.is_provisional() {
             return;
         }
-        let own = clock.own_offset_ms();
-        let offset_of = |id| {
-            if id == me { Some(own) } else { Some(health_reports.of(id)?.clock_offset_ms()) }
-        };
-        let offsets = state.view.voters().filter_map(|voter| offset_of(voter.id));
-        clock.agree(offsets, state.view.voters().count(), state.time_ms);
+        let own = Reading { offset_ms: clock.own_offset_ms(), delay_max_ms: 0 };
+        let read = |id| if id == me { Some(own) } else { Some(health_reports.of(id)?.clock()) };
+        let readings = state.view.voters().filter_map(|voter| read(voter.id));
+        clock.agree(readings, state.view.voters().count(), state.time_ms);
     }
 
     pub(crate) fn proposing<'a>(&'a mut self, actions: &'a mut Actions) -> Proposing<'a> {

@@ -29,6 +29,7 @@ use concoord_protocol::error::ExternalError;
 use concoord_protocol::host::{HostFault, HostReport};
 use concoord_protocol::limits::UNFINISHED_BYTES_MAX;
 use concoord_protocol::quota::Refusing;
+use concoord_protocol::version::Version;
 use concoord_protocol::view::{ReplicaId, Role, View};
 use tracing::Level;
 
@@ -257,7 +258,16 @@ impl Health {
         while let Some(to) = self.health_reports_due.pop() {
             if may_send && to != facts.id() && facts.view().member(to).is_some() {
                 actions.send(to, PeerMessage::Tracer(facts.now()));
-                actions.send(to, PeerMessage::Health(self.health_report(to, copies, facts).into()));
+                let report = self.health_report(to, copies, facts).into();
+                let message = if facts.view().version >= Version::V5 {
+                    PeerMessage::TimedHealth(
+                        report,
+                        facts.health_reports.timing_for(to, facts.now()),
+                    )
+                } else {
+                    PeerMessage::Health(report)
+                };
+                actions.send(to, message);
             }
         }
     }
@@ -291,8 +301,15 @@ impl Health {
         if self.disk_needs.measured == Refusing::Additions && fitness::has_disk_with_room(facts) {
             unfit.get_or_insert(HostFault::FullDisk);
         }
+        let mut faults = Vec::from_iter(unfit);
+        faults.extend(self.surroundings.faults());
+        faults.extend(failed);
+        // One repair is normal after a long outage.
+        if let count @ 2.. = copies.recent_lag_repairs(facts.now()) {
+            faults.push(HostFault::RepeatedRepairs(count));
+        }
         HostReport {
-            faults: unfit.into_iter().chain(self.surroundings.faults()).chain(failed).collect(),
+            faults,
             agreed_ms: facts.clock.agreed_ms(),
             clock_ahead_ms: facts.clock.own_ahead_ms(),
             entry_ms: facts.machine.state().time_ms,
@@ -606,6 +623,7 @@ impl Health {
     /// Records that the worker starts to restore a snapshot, which replaces all unfinished calls.
     pub(crate) fn begin_restore(&mut self, now: Duration) {
         self.lag.begin_restore(now);
+        self.fitness.begin_restore();
     }
 
     /// The worker has restored the snapshot.

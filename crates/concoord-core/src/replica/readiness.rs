@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use concoord_protocol::address::Address;
 use concoord_protocol::error::ExternalError;
-use concoord_protocol::host::{FORCE_SOLO_ADVICE, HostFault};
+use concoord_protocol::host::{ELECTING, FORCE_SOLO_ADVICE, HostFault};
 use concoord_protocol::view::{ReplicaId, View};
 
 use crate::peer::HealthProblem;
@@ -73,7 +73,7 @@ impl fmt::Display for NotReady {
             }
             Self::NewLeader => "the replica has just become the leader",
             Self::OldVersion => "the replicas are raising the cluster version of their stored data",
-            Self::Electing => "no leader at the moment, the replicas are electing one",
+            Self::Electing => ELECTING,
             Self::CutOff(leader) => {
                 return write!(
                     f,

@@ -232,6 +232,7 @@ impl Requests {
             | Request::Disk
             | Request::Differences
             | Request::Host
+            | Request::Tokens
             | Request::Retention
             | Request::Quotas
             | Request::History

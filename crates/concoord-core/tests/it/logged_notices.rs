@@ -115,3 +115,28 @@ fn learner_that_restarts_while_cut_off_logs_the_silent_voters() {
     world.run_for(10 * SECOND);
     assert_eq!(count(&world, learner, "lost contact"), 3, "{:?}", world.notes);
 }
+
+#[test]
+fn replica_that_starts_first_waits_for_the_others_before_it_reports_a_lost_quorum() {
+    let mut world = start(3, true);
+    (0..3).for_each(|node| world.crash(node, End::Killed));
+    world.start(0, vec![]);
+    world.run_for(25 * SECOND);
+    assert_eq!(count(&world, 0, "waiting for the other replicas to start"), 1, "{:?}", world.notes);
+    assert_eq!(count(&world, 0, "quorum"), 0, "{:?}", world.notes);
+    world.run_for(10 * SECOND);
+    assert_eq!(count(&world, 0, "quorum lost"), 1, "{:?}", world.notes);
+}
+
+#[test]
+fn only_the_paused_replica_logs_its_pause() {
+    let mut world = start(3, true);
+    world.pause(1, 20 * SECOND);
+    world.run_for(22 * SECOND);
+    let text = "this replica was paused for 20 s";
+    assert_eq!([0, 1, 2].map(|node| count(&world, node, text)), [0, 1, 0], "{:?}", world.notes);
+    world.crash(1, End::Killed);
+    world.start(1, vec![]);
+    world.run_for(SECOND);
+    assert_eq!(count(&world, 1, "this replica was paused"), 1, "a start is no pause");
+}

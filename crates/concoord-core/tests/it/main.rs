@@ -17,6 +17,7 @@ mod folders;
 mod golden;
 mod history;
 mod hosted_replica;
+mod link_faults;
 mod list;
 mod logged_notices;
 mod member_changes;

@@ -55,7 +55,7 @@ impl Fault {
 }
 
 /// Three durable replicas on separate hosts, with the timeouts of the server.
-fn three_hosts(seed: u64) -> World {
+pub(crate) fn three_hosts(seed: u64) -> World {
     hosts(seed, 3)
 }
 
@@ -479,6 +479,49 @@ fn repairs_of_a_host_that_stays_slow_become_rarer() {
     // The lag grows by half a second in each second, so it reaches a minute after two minutes.
     let second = world.now / SECOND;
     assert!(first < 75 && (120..200).contains(&(second - first)), "at {first} and {second} s");
+}
+
+#[test]
+fn repeated_repairs_are_named_for_some_minutes() {
+    let mut world = three_hosts(0);
+    let slow = world.follower();
+    lag_until_repaired(&mut world, slow, 1);
+    assert!(!names(&world, slow).contains(&"repeated_repairs"));
+    lag_until_repaired(&mut world, slow, 2);
+    world.slowness.clear();
+    world.run_for(60 * SECOND);
+    assert_eq!(world.host_faults(slow), [HostFault::RepeatedRepairs(2)]);
+    world.wait_for(15 * 60 * SECOND, |world| world.host_faults(slow).is_empty());
+}
+
+#[test]
+fn lag_is_called_slowness_only_if_the_worker_has_been_level_since_its_start() {
+    for seed in seeds(5) {
+        let mut world = three_hosts(seed);
+        world.clients_follow_leader = true;
+        let follower = world.follower();
+        let client = world.client();
+        let first_lag = |world: &mut World| {
+            for _ in 0..30 {
+                append_for(world, client, 1);
+                let mut faults = world.host_faults(follower).into_iter();
+                if let Some(fault) = faults.find(|it| it.name() == "slow_worker") {
+                    return fault;
+                }
+            }
+            panic!("seed {seed}: no lag was found");
+        };
+        world.crash(follower, End::Killed);
+        append_for(&mut world, client, 2);
+        world.start(follower, vec![]);
+        world.pause_worker(follower, true);
+        assert!(matches!(first_lag(&mut world), HostFault::CatchingUp(_)), "seed {seed}");
+
+        world.pause_worker(follower, false);
+        append_for(&mut world, client, 10);
+        world.pause_worker(follower, true);
+        assert!(matches!(first_lag(&mut world), HostFault::WorkerBehind(_)), "seed {seed}");
+    }
 }
 
 /// Makes two hosted calls a second.

@@ -196,6 +196,8 @@ pub(crate) struct World {
     pub(crate) slowness: BTreeMap<usize, u64>,
     /// How long each write to the log of a node takes, at least.
     pub(crate) write_times: BTreeMap<usize, Time>,
+    /// How much later than usual all messages of other replicas arrive at a node.
+    pub(crate) inbound_delays: BTreeMap<usize, Time>,
     /// What is wrong with the link on which a node sends.
     pub(crate) links: BTreeMap<usize, Link>,
     /// Whether all new clients move to the leader. Otherwise some stay at their replica.
@@ -299,6 +301,7 @@ impl World {
             noise: BTreeMap::new(),
             slowness: BTreeMap::new(),
             write_times: BTreeMap::new(),
+            inbound_delays: BTreeMap::new(),
             links: BTreeMap::new(),
             clients_follow_leader: false,
             has_default_timeouts: false,

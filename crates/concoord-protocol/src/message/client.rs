@@ -16,6 +16,7 @@ use crate::interface::Interface;
 use crate::message::{EventPoll, SnapshotHeader, SnapshotMetadata};
 use crate::quota::{DiskStatus, QuotaStatus};
 use crate::retention::Retention;
+use crate::token_report::TokenReport;
 use crate::view::{Member, ReplicaId, View};
 
 /// A request of a client.
@@ -92,6 +93,8 @@ pub enum Request {
     /// Like [`Request::Backup`], but the backup has only the tables with these names, which spaces
     /// separate. SQL queries read such a backup, and it can't be restored. It needs version 5.
     Tables(String),
+    /// Return the tokens that end soon or are refused. [`Answer::Tokens`] follows. It needs version 5.
+    Tokens,
 }
 
 /// A step of a key rotation. Each step may be repeated.
@@ -247,6 +250,9 @@ pub enum Answer {
     Differences(Result<Vec<Difference>, Refusal>),
     /// The answer to [`Request::Host`].
     Host(Box<HostReport>),
+    /// The answer to [`Request::Tokens`]. A client that may not read all objects gets only the entries
+    /// with its own name.
+    Tokens(Box<TokenReport>),
 }
 
 /// The status of a replica and its cluster.

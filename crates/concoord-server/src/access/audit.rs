@@ -107,7 +107,14 @@ impl AuditLog {
     pub(crate) fn tick(&self) {
         let ended = self.window.borrow_mut().take_if(|window| window.start.elapsed() >= WINDOW);
         if let Some(Window { omitted: omitted @ 1.., .. }) = ended {
-            self.write("refusals_omitted", None, None, &omitted.into());
+            let mut record = self.record("refusals_omitted", None, None, &omitted.into());
+            let seconds = WINDOW.as_secs();
+            let meaning =
+                format!("{omitted} further refusals in {seconds} s have no line of their own");
+            if let Json::Object(fields) = &mut record {
+                fields.insert("meaning".into(), meaning.into());
+            }
+            self.emit(&record);
         }
     }
 
@@ -118,14 +125,27 @@ impl AuditLog {
         source: Option<Source>,
         detail: &Json,
     ) {
-        let record = json!({
+        self.emit(&self.record(event, identity, source, detail));
+    }
+
+    fn record(
+        &self,
+        event: &str,
+        identity: Option<&Identity>,
+        source: Option<Source>,
+        detail: &Json,
+    ) -> Json {
+        json!({
             "time": format!("{:.3}", Timestamp::now()),
             "replica": self.replica,
             "event": event,
             "identity": identity.map(Identity::to_string),
             "address": source.as_ref().map(Source::to_string),
             "detail": detail,
-        });
+        })
+    }
+
+    fn emit(&self, record: &Json) {
         let record = escape::json(&record.to_string());
         match self.file.as_ref().map(|path| append(path, &format!("{record}\n"))) {
             None => tracing::info!(target: "audit", "{record}"),

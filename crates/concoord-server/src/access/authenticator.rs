@@ -11,9 +11,11 @@ use concoord_auth::{
     announced_bytes,
 };
 use concoord_protocol::message::{KeyChange, Welcome};
+use concoord_protocol::token_report::{TokenFlaw, TokenReport};
 
 use super::audit::{AuditLog, Source};
 use super::keys::ReplicaKeys;
+use super::token_watch::{TokenWatch, ending_tokens};
 use crate::net::connection::{Connection, ReadError, Reader};
 use crate::node::replica_handle::ReplicaHandle;
 
@@ -25,6 +27,7 @@ pub(crate) struct Authenticator {
     /// The user who has started this replica.
     user: User,
     tracked: RefCell<Vec<Tracked>>,
+    watch: RefCell<TokenWatch>,
 }
 
 /// An open connection whose identity was proven with `key`.
@@ -44,6 +47,9 @@ enum AuthenticationError {
     Token(#[from] TokenError),
     #[error("the token was revoked ({0}): create a new one with `concoord key client`")]
     Revoked(Identity),
+    /// Replicas and operators have the keys, so they need no new token.
+    #[error("the key of this connection was removed")]
+    RemovedKey,
     #[error(
         "the replica belongs to user {owner}, and uid {uid} has no token. {owner} can create one with \
          `concoord key client NAME --call '*' -o FILE`; name that file in {KEY_FILE_VARIABLE}"
@@ -53,7 +59,14 @@ enum AuthenticationError {
 
 impl Authenticator {
     pub(crate) fn new(keys: Rc<ReplicaKeys>, audit: Rc<AuditLog>, replica: ReplicaHandle) -> Self {
-        Self { keys, audit, replica, user: User::current(), tracked: RefCell::default() }
+        Self {
+            keys,
+            audit,
+            replica,
+            user: User::current(),
+            tracked: RefCell::default(),
+            watch: RefCell::default(),
+        }
     }
 
     /// Reads the token of a new connection, and returns its identity. If there is none, tells the
@@ -68,9 +81,7 @@ impl Authenticator {
             Ok(identity) => return Some(identity),
             Err(AuthenticationError::Read(ReadError::Closed)) => {}
             Err(error) => {
-                let reason = error.to_string();
-                self.audit.refusal("connection_refused", error.identity(), source, &reason);
-                connection.send(&Welcome::Denied(reason));
+                connection.send(&Welcome::Denied(self.refuse(&error, source)));
             }
         }
         None
@@ -101,18 +112,41 @@ impl Authenticator {
                 _ => Err(AuthenticationError::OtherUser { owner, uid }),
             };
         }
-        let (identity, key) = self.verify(&token)?;
+        let (identity, key) = self.verify(&token, source)?;
         self.track(connection, identity.clone(), source, key);
         Ok(identity)
     }
 
     /// Returns the identity in a token that a front end has got, or why there is none.
     pub(crate) fn check_token(&self, token: &Token, from: IpAddr) -> Result<Identity, String> {
-        self.verify(token.wire()).map(|(identity, _)| identity).map_err(|error| {
-            let reason = error.to_string();
-            self.audit.refusal("connection_refused", error.identity(), Source::Host(from), &reason);
-            reason
-        })
+        let source = Source::Host(from);
+        match self.verify(token.wire(), source) {
+            Ok((identity, _)) => Ok(identity),
+            Err(error) => Err(self.refuse(&error, source)),
+        }
+    }
+
+    /// Records that a connection is refused. Returns the reason for the other end.
+    fn refuse(&self, error: &AuthenticationError, source: Source) -> String {
+        let reason = error.to_string();
+        self.audit.refusal("connection_refused", error.identity(), source, &reason);
+        if let Some(flaw) = error.flaw() {
+            let client = error.identity().and_then(Identity::client_name);
+            self.watch.borrow_mut().note_refusal(client, source, flaw, self.replica.now());
+        }
+        reason
+    }
+
+    /// Returns the tokens in use that end soon, and the clients that were refused lately.
+    pub(crate) fn token_report(&self) -> TokenReport {
+        let now = self.replica.now();
+        let mut watch = self.watch.borrow_mut();
+        watch.forget_old(now);
+        let tracked = self.tracked.borrow();
+        let connected = tracked.iter().map(|it| &it.identity);
+        let valid = watch.used().filter(|(identity, key)| self.check(identity, *key).is_ok());
+        let identities = connected.chain(valid.map(|(identity, _)| identity));
+        TokenReport { ending: ending_tokens(identities, now), refused: watch.refused() }
     }
 
     /// Records a request that a front end has refused.
@@ -122,12 +156,17 @@ impl Authenticator {
         self.audit.refusal("request_refused", client.as_ref(), Source::Host(from), reason);
     }
 
-    fn verify(&self, token: &[u8]) -> Result<(Identity, PublicKey), AuthenticationError> {
+    fn verify(
+        &self,
+        token: &[u8],
+        source: Source,
+    ) -> Result<(Identity, PublicKey), AuthenticationError> {
         // A client that shares this key file may already use a key that was just added.
         self.keys.reload();
         let key = self.keys.ring().signer(token).ok_or(TokenError::UnknownKey)?;
         let identity = self.keys.ring().verify(token, self.replica.now())?;
         self.check(&identity, key)?;
+        self.watch.borrow_mut().note_use(&identity, key, source, self.replica.now());
         Ok((identity, key))
     }
 
@@ -177,7 +216,10 @@ impl Authenticator {
     /// Checks what may change while a connection is open.
     fn check(&self, identity: &Identity, key: PublicKey) -> Result<(), AuthenticationError> {
         if !self.keys.ring().keys().any(|accepted| accepted.public() == key) {
-            return Err(TokenError::UnknownKey.into());
+            return Err(match identity {
+                Identity::Client { .. } => TokenError::UnknownKey.into(),
+                Identity::Replica | Identity::Operator(_) => AuthenticationError::RemovedKey,
+            });
         }
         if identity.has_expired(self.replica.now()) {
             return Err(TokenError::Expired(identity.clone()).into());
@@ -195,6 +237,17 @@ impl AuthenticationError {
     const fn identity(&self) -> Option<&Identity> {
         match self {
             Self::Revoked(identity) | Self::Token(TokenError::Expired(identity)) => Some(identity),
+            Self::Read(_) | Self::Token(_) | Self::RemovedKey | Self::OtherUser { .. } => None,
+        }
+    }
+
+    /// Returns what is wrong with the token; `None` if the other end has sent no well-formed token.
+    fn flaw(&self) -> Option<TokenFlaw> {
+        match self {
+            Self::Token(TokenError::Expired(_)) => Some(TokenFlaw::Expired),
+            Self::Revoked(_) => Some(TokenFlaw::Revoked),
+            Self::Token(TokenError::UnknownKey) | Self::RemovedKey => Some(TokenFlaw::UnknownKey),
+            Self::Read(error) if error.is_wrong_key() => Some(TokenFlaw::UnknownKey),
             Self::Read(_) | Self::Token(_) | Self::OtherUser { .. } => None,
         }
     }

@@ -125,6 +125,7 @@ impl Authorizer {
             | Request::Status
             | Request::Disk
             | Request::Host
+            | Request::Tokens
             | Request::Retention
             | Request::Quotas => Ok(()),
             Request::Activity | Request::Differences => Ok(self.identity.check_all(Right::Read)?),

@@ -6,8 +6,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use concoord_auth::tls::{ServerConfig, server_config};
-use concoord_auth::{Channel, ClusterKey, KeyError, KeyFileError, KeyRing, KeyStore, Place};
+use concoord_auth::{
+    Channel, ClusterKey, KeyError, KeyFileError, KeyRing, KeyStore, Place, PublicKey,
+};
 use concoord_protocol::message::KeyChange;
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::audit::AuditLog;
@@ -16,6 +19,7 @@ pub(crate) struct ReplicaKeys {
     store: RefCell<KeyStore>,
     /// The TLS configuration for the keys in `store`.
     tls: RefCell<Arc<ServerConfig>>,
+    primary: watch::Sender<PublicKey>,
     audit: Rc<AuditLog>,
 }
 
@@ -32,13 +36,29 @@ impl ReplicaKeys {
     /// Reads the key file, and creates it if it does not exist.
     pub(crate) fn open(path: &Path, audit: Rc<AuditLog>) -> Result<Self, KeyFileError> {
         let store = KeyStore::load_or_create(path)?;
-        let keys = Self { tls: server_config(store.ring()).into(), store: store.into(), audit };
+        let keys = Self {
+            tls: server_config(store.ring()).into(),
+            primary: watch::Sender::new(store.ring().primary().public()),
+            store: store.into(),
+            audit,
+        };
         keys.report();
         Ok(keys)
     }
 
     pub(crate) fn ring(&self) -> Ref<'_, KeyRing> {
         Ref::map(self.store.borrow(), KeyStore::ring)
+    }
+
+    /// Returns a future that ends once the primary key is another one than now.
+    pub(crate) fn next_rotation(&self) -> impl Future<Output = ()> + use<> {
+        let mut primary = self.primary.subscribe();
+        let present = *primary.borrow();
+        async move {
+            if primary.wait_for(|key| *key != present).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
     }
 
     /// Returns the channel for an accepted TCP connection.
@@ -59,6 +79,7 @@ impl ReplicaKeys {
         let has_changed = self.store.borrow_mut().reload_if_changed()?;
         if has_changed {
             self.tls.replace(server_config(&self.ring()));
+            self.primary.send_replace(self.ring().primary().public());
             self.report();
         }
         Ok(())

@@ -79,6 +79,10 @@ pub(crate) fn report_difference(local: &Code, packages: Option<PackageRule>, rep
     let mut differing = Vec::from_iter(fingerprint.differing(&cluster.fingerprint));
     // No host has that file.
     differing.retain(|name| *name != FORMER_NAMES);
+    if local.classes() != cluster.classes() {
+        // The cluster's further classes have files and packages that this host has not imported.
+        differing.retain(|name| fingerprint.get(name).is_some());
+    }
     let mut unknown = Vec::new();
     for name in local.classes() {
         match replica.interface_of(&name).map(|interface| &interface.class) {
@@ -94,7 +98,7 @@ pub(crate) fn report_difference(local: &Code, packages: Option<PackageRule>, rep
         tracing::warn!(
             "-o {named} has no effect, since the cluster lacks that class: `concoord upgrade {words}` adds it"
         );
-    } else if local.classes() == cluster.classes() && !differing.is_empty() {
+    } else if !differing.is_empty() {
         let names = differing.join(", ");
         tracing::warn!(
             "the code on this host differs from the cluster's ({names}). This replica runs the \

@@ -9,13 +9,14 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 
-use concoord_auth::Identity;
+use concoord_auth::{Identity, Right};
 use concoord_core::format::durable::Snapshot;
 use concoord_core::replica::Event;
 use concoord_protocol::activity::Activity;
 use concoord_protocol::call::{Access, Call, ConnectionId, Lack, Outcome, Refusal};
 use concoord_protocol::events::{chosen_keep_ms, chosen_limit};
 use concoord_protocol::history_query::Query;
+use concoord_protocol::host::HostFault;
 use concoord_protocol::limits::{CLIENT_BEGUN_BYTES_MAX, CLIENT_FRAME_BYTES_MAX};
 use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::message::{
@@ -25,6 +26,7 @@ use concoord_protocol::message::{
 use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::{ChosenQuotas, Quota, Refusing, Size};
 use concoord_protocol::retention::Retention;
+use concoord_protocol::token_report::TokenReport;
 use concoord_protocol::transaction;
 use concoord_protocol::value::{Arguments, Value};
 use concoord_protocol::version::Version;
@@ -273,6 +275,10 @@ impl Clients {
                 connection.send(&Answer::Retention(Retention { archive, events_keep }.into()));
                 return Ok(());
             }
+            Request::Tokens => {
+                connection.send(&Answer::Tokens(self.token_report(identity).into()));
+                return Ok(());
+            }
             Request::History => {
                 connection.send(&Answer::History(self.history.status()));
                 return Ok(());
@@ -319,6 +325,16 @@ impl Clients {
         Ok(())
     }
 
+    /// Returns the part of the report about tokens that this identity may see.
+    fn token_report(&self, identity: &Identity) -> TokenReport {
+        let mut report = self.authenticator.token_report();
+        if identity.check_all(Right::Read).is_err() {
+            report.ending.retain(|it| Some(&*it.client) == identity.client_name());
+            report.refused.retain(|it| it.client.as_deref() == identity.client_name());
+        }
+        report
+    }
+
     /// Records the request of a backup, and notes which tables the client wants.
     fn note_backup(&self, client: &ConnectedClient, request: &Request) {
         let wanted = if let Request::Tables(names) = request { Some(names.clone()) } else { None };
@@ -349,6 +365,7 @@ impl Clients {
                 | Request::Activity
                 | Request::Differences
                 | Request::Host
+                | Request::Tokens
         ) && identity.client_name().is_some()
         {
             let queries = &self.usage_of(identity).queries;
@@ -416,7 +433,12 @@ impl Clients {
                 let object = format!("{:.1100}", call.object.to_string());
                 self.audit.request("edit", identity, source, &object);
             }
-            Access::Code => self.audit.request("code", identity, source, &call.method),
+            Access::Code => {
+                let is_download = call.method == Operation::GetCode.method();
+                let detail =
+                    if is_download { "download of the code" } else { "upgrade of the code" };
+                self.audit.request("code", identity, source, detail);
+            }
             Access::Inner => {
                 for inner in transaction::calls(call).iter().flatten() {
                     self.audit_call(client, inner);
@@ -514,6 +536,11 @@ impl Clients {
                 outcome.refuse_common_values(lack);
             }
         }
+        if let Answer::Host(report) = &mut answer
+            && client.version < Version::V5
+        {
+            report.limit_to_version_4();
+        }
         // The core knows neither the sockets nor the publishers.
         if let Answer::Status(status) = &mut answer {
             self.complete(status);
@@ -588,7 +615,13 @@ impl Clients {
 
     fn add_warnings(&self, status: &mut Status, authorizer: &Authorizer) {
         let may_read_all = authorizer.check(&Request::Activity).is_ok();
-        let faults = self.replica.host_report().faults.into_iter().map(|fault| fault.to_string());
+        let mut faults = self.replica.host_report().faults;
+        // The reason of a replica that is not ready may have another, contradicting figure for the lag.
+        if !status.ready {
+            faults
+                .retain(|it| !matches!(it, HostFault::WorkerBehind(_) | HostFault::CatchingUp(_)));
+        }
+        let faults = faults.iter().map(HostFault::to_string);
         let mut warnings = Vec::from_iter(faults.filter(|fault| *fault != status.reason));
         warnings.extend(self.metrics.worker.warnings(may_read_all));
         let mut differences = self.replica.differences().into_iter();

@@ -87,7 +87,7 @@ pub(crate) struct Dialer {
     /// firewall or a test that filters by address treats both directions alike.
     source: IpAddr,
     replica: ReplicaHandle,
-    keys: Rc<ReplicaKeys>,
+    pub(super) keys: Rc<ReplicaKeys>,
     authenticator: Rc<Authenticator>,
 }
 

@@ -324,7 +324,7 @@ impl Acceptor {
             HttpClient::OtherHost
         };
         let status = || self.clients.status();
-        let metrics = || self.metrics.to_text(&status());
+        let metrics = || self.metrics.to_text(&status(), &self.authenticator.token_report());
         http_endpoints::serve(stream, client, status, metrics).await;
     }
 

@@ -6,6 +6,10 @@
 //! each peer: a new one closes the one before, before it delivers anything. Snapshots have
 //! connections of their own. Within a stream, [urgent messages](super::peer_stream) overtake the others.
 //!
+//! A stream ends when the key that has authenticated it is removed, and a follower that loses its
+//! leader's stream starts an election. So a replica *renews* its streams as soon as it has a new primary
+//! key: it opens a new stream while the old one still works, and neither end reports a loss.
+//!
 //! The driver owns [`Peers`], which sends messages and connects to the contacts. The listener
 //! passes connections from peers to [`IncomingPeers`]. The replica decides whom to connect to and
 //! whom to accept. It learns through the inbox what happens to the connections.
@@ -21,7 +25,7 @@ use concoord_core::replica::{Contact, Event};
 use concoord_protocol::address::Address;
 use concoord_protocol::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, PEERS_BEGUN_BYTES_MAX};
 use concoord_protocol::message::{PeerHello, Purpose, Welcome, read_message};
-use concoord_protocol::view::ReplicaId;
+use concoord_protocol::view::{Member, ReplicaId};
 use tokio::sync::watch;
 
 use crate::fail_point::{maybe_abort, maybe_fail};
@@ -178,6 +182,13 @@ struct OutgoingPeers {
     streams: RefCell<BTreeMap<ReplicaId, (Address, Rc<PeerStream>)>>,
 }
 
+/// A connection that a peer has accepted.
+struct Greeted {
+    connection: Rc<Connection>,
+    reader: Reader,
+    member: Member,
+}
+
 /// At which of its addresses a peer has answered.
 enum Reached {
     Advertised,
@@ -234,39 +245,66 @@ impl OutgoingPeers {
 
     /// Connects to a replica, reports its welcome, and serves the stream until it breaks.
     async fn connect(&self, address: Address, purpose: Purpose) -> Result<Reached, DialError> {
-        let (connection, mut reader, welcome) = self.dialer.dial(&address, purpose).await?;
-        self.inbox.post(Event::Welcomed(address.clone(), welcome.clone()));
-        let Welcome::Peer { member, .. } = welcome else {
-            return Err(DialError::Welcome(Box::new(welcome)));
-        };
-        if member.address != address {
+        let mut rotation = self.dialer.keys.next_rotation();
+        let mut greeted = self.greet(&address, purpose).await?;
+        if greeted.member.address != address {
             return Ok(Reached::Alias);
         }
         if purpose != Purpose::Stream {
             // The replica has what it wanted: the welcome.
             return Ok(Reached::Advertised);
         }
-        let id = member.id;
-        let stream = Rc::new(PeerStream::new(Rc::clone(&connection), &member));
-        self.streams.borrow_mut().insert(id, (address, Rc::clone(&stream)));
-        self.inbox.post(Event::PeerReached(id));
-        let platform = watch::Sender::default();
-        let carrying = connection.carry(&mut reader, HELLO_BYTES_MAX, |frame| {
-            platform.send_replace(read_message(frame)?);
-            Ok(())
-        });
-        let ended = tokio::select! {
-            ended = carrying => ended,
-            error = stream.send_rest() => Err(error.into()),
-            never = self.platforms.compare(&member.address, &platform) => match never {},
-            error = self.dialer.wait_until_unreachable(&connection) => Err(error.into()),
+        let id = greeted.member.id;
+        let (stream, ended) = loop {
+            let stream = Rc::new(PeerStream::new(Rc::clone(&greeted.connection), &greeted.member));
+            let entry = (address.clone(), Rc::clone(&stream));
+            if let Some((_, replaced)) = self.streams.borrow_mut().insert(id, entry) {
+                replaced.connection.close();
+            }
+            self.inbox.post(Event::PeerReached(id));
+            tokio::select! {
+                ended = self.serve(&stream, &mut greeted) => break (stream, ended.map_err(DialError::from)),
+                () = rotation => {}
+            }
+            // Renew the stream. The peer closes the old one when it accepts the new one.
+            rotation = self.dialer.keys.next_rotation();
+            match self.greet(&address, purpose).await {
+                Ok(new) if new.member.id == id && new.member.address == address => greeted = new,
+                failed => break (stream, failed.map(drop)),
+            }
         };
-        connection.close();
+        stream.connection.close();
         if remove(&self.streams, id, |(_, current)| Rc::ptr_eq(current, &stream)) {
             self.inbox.post(Event::PeerLost(id));
         }
         ended?;
         Ok(Reached::Advertised)
+    }
+
+    /// Connects to a replica, and reports its welcome.
+    async fn greet(&self, address: &Address, purpose: Purpose) -> Result<Greeted, DialError> {
+        let (connection, reader, welcome) = self.dialer.dial(address, purpose).await?;
+        self.inbox.post(Event::Welcomed(address.clone(), welcome.clone()));
+        let Welcome::Peer { member, .. } = welcome else {
+            return Err(DialError::Welcome(Box::new(welcome)));
+        };
+        Ok(Greeted { connection, reader, member })
+    }
+
+    /// Serves a stream until it breaks.
+    async fn serve(&self, stream: &PeerStream, greeted: &mut Greeted) -> Result<(), ReadError> {
+        let Greeted { connection, reader, member } = greeted;
+        let platform = watch::Sender::default();
+        let carrying = connection.carry(reader, HELLO_BYTES_MAX, |frame| {
+            platform.send_replace(read_message(frame)?);
+            Ok(())
+        });
+        tokio::select! {
+            ended = carrying => ended,
+            error = stream.send_rest() => Err(error.into()),
+            never = self.platforms.compare(&member.address, &platform) => match never {},
+            error = self.dialer.wait_until_unreachable(connection) => Err(error.into()),
+        }
     }
 
     /// Sends a snapshot and reports the result.

@@ -17,11 +17,12 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
-use tracing::Subscriber;
 use tracing::level_filters::LevelFilter;
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::Targets;
-use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
+use tracing_subscriber::fmt::FmtContext;
+use tracing_subscriber::fmt::format::{DefaultFields, Format, FormatEvent, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -84,6 +85,7 @@ pub fn start(debug: bool, logger: Option<&str>, replica: &str) -> io::Result<Opt
     let filter = filter.with_target("object_store", LevelFilter::OFF);
     let to_terminal = fmt::layer()
         .fmt_fields(EscapedFields)
+        .event_format(ShortTargets)
         .with_writer(io::stderr)
         .with_ansi(io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
         .with_filter(filter.clone());
@@ -116,6 +118,28 @@ pub fn start_for_warnings() -> io::Result<()> {
         .with_target(false)
         .with_filter(LevelFilter::WARN);
     Registry::default().with(to_terminal).try_init().map_err(io::Error::other)
+}
+
+/// Formats a line with the target `concoord` in place of the path of a Rust module, which means nothing
+/// to an operator. Debug records keep the path.
+struct ShortTargets;
+
+impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, EscapedFields> for ShortTargets {
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, EscapedFields>,
+        mut to: Writer<'_>,
+        event: &Event<'_>,
+    ) -> std::fmt::Result {
+        let target = event.metadata().target();
+        let format = Format::default().with_ansi(to.has_ansi_escapes());
+        if *event.metadata().level() > Level::INFO || !target.starts_with("concoord") {
+            return format.format_event(context, to, event);
+        }
+        let mut line = String::new();
+        format.format_event(context, Writer::new(&mut line), event)?;
+        to.write_str(&line.replacen(target, "concoord", 1))
+    }
 }
 
 /// Formats a record as text. It may quote clients and methods, so this escapes it, and indents its

@@ -23,6 +23,7 @@ use concoord_protocol::limits::CONNECTION_CALLS_MAX;
 use concoord_protocol::message::Status;
 use concoord_protocol::quota::{DiskStatus, Quota, QuotaStatus};
 use concoord_protocol::retention::ArchiveStatus;
+use concoord_protocol::token_report::TokenReport;
 use concoord_protocol::view::RemovalReason;
 use rustix::time::{ClockId, clock_gettime};
 
@@ -179,9 +180,10 @@ impl Metrics {
     }
 
     /// Returns all metrics in the text format of Prometheus.
-    pub(crate) fn to_text(&self, status: &Status) -> String {
+    pub(crate) fn to_text(&self, status: &Status, tokens: &TokenReport) -> String {
         let mut to = Exposition::default();
         add_status(status, &mut to);
+        add_tokens(tokens, &mut to);
         add_host(&self.replica.host_report(), &mut to);
         add_differences(status, &self.replica.differences(), &mut to);
         let help = "How often this replica has taken the state of the leader.";
@@ -258,6 +260,14 @@ fn add_host(host: &HostReport, to: &mut Exposition) {
     to.gauge("concoord_worker_behind_seconds", help, host.worker_behind.as_secs_f64());
     let help = "How far the clock is ahead of the majority; 0 within half a second.";
     to.gauge("concoord_clock_ahead_seconds", help, host.clock_ahead_ms as f64 / 1000.0);
+}
+
+/// The metrics need no token, so they don't name the clients.
+fn add_tokens(tokens: &TokenReport, to: &mut Exposition) {
+    let help = "Client names that use a token which ends within two weeks.";
+    to.gauge("concoord_ending_tokens", help, tokens.ending.len());
+    let help = "Clients whose token was refused within the last ten minutes.";
+    to.gauge("concoord_refused_clients", help, tokens.refused.len());
 }
 
 fn add_differences(status: &Status, differences: &[Difference], to: &mut Exposition) {

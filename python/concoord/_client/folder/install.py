@@ -14,7 +14,6 @@ from concoord._base import code_notes, edit_command
 from concoord._base.hosted_import import hosted_import
 from concoord._base.interface import imported_module
 from concoord._base.program_warnings import warn
-from concoord._client.folder.earlier_files import note_upgrade
 from concoord._client.folder.ipython_edits import watch_files
 from concoord._client.folder.launcher import READY_MADE
 from concoord._client.folder.notices import say
@@ -154,8 +153,8 @@ def _upgrade(
             advice = f"If the upgrade needs options, run it yourself: `{command} ...`."
         raise FolderError(f"the classes can't be installed in {path}: {reason}\n{advice}")
     installed = _stored_code(opening)
-    if returned := note_upgrade(opening.folder, stored.sources, installed.sources):
-        say(f"{path} goes back to an earlier version of {', '.join(returned)}.")
+    if outcome.earlier_files:
+        say(f"{path} goes back to an earlier version of {', '.join(outcome.earlier_files)}.")
     for warning in outcome.warnings:
         say(f"Warning: {warning}")
     if outcome.earlier_backup:

@@ -46,6 +46,8 @@ class Outcome:
         """The file with the data from before the migration."""
         self.earlier_backup: Backup | None = None
         """If the migrations contradict those that have run, the newest backup that they fit."""
+        self.earlier_files: list[str] = []
+        """The files that go back to a version which the folder has had before."""
         self.fits_by_dropping = False
         """Whether the failed upgrade would succeed with `--drop-values`."""
 
@@ -68,6 +70,8 @@ class Outcome:
                 self.backup = event["path"]
             case "earlier_backup":
                 self.earlier_backup = Backup(event["path"], event["time_ms"])
+            case "earlier_files":
+                self.earlier_files = event["files"]
             case "dropping_fits":
                 self.fits_by_dropping = True
             case "failure":

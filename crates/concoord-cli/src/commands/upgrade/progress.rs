@@ -16,6 +16,12 @@ use crate::output::grouped;
 /// The time between two lines grows, up to the maximum.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+/// The start of the workers dominates the time of the first records. So the remaining time is estimated
+/// only after this share of the records, or after this time.
+const ESTIMATE_FROM_PERCENT: u64 = 5;
+const ESTIMATE_FROM_TIME: Duration = Duration::from_mins(1);
+
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The migration to the code with this digest.
@@ -70,12 +76,16 @@ fn sum(status: &MigrationStatus, count: fn(&ClassProgress) -> u64) -> u64 {
 }
 
 fn line(done: u64, total: u64, taken: Duration) -> String {
+    let count = format!("Migrated {} of {} records.", grouped(done), grouped(total));
+    if 100 * done < ESTIMATE_FROM_PERCENT * total && taken < ESTIMATE_FROM_TIME {
+        return count;
+    }
     let rest = match (taken.as_secs_f64() * (total - done) as f64 / done as f64).ceil() as u64 {
         0 => "Now migrating the records that calls have changed meanwhile".into(),
         seconds @ ..120 => format!("At this speed, the rest takes about {seconds} s"),
         seconds => format!("At this speed, the rest takes about {} minutes", seconds.div_ceil(60)),
     };
-    format!("Migrated {} of {} records. {rest}.", grouped(done), grouped(total))
+    format!("{count} {rest}.")
 }
 
 /// Names each class that was migrated, and why. The replicas don't examine what a renaming affects.
@@ -105,6 +115,7 @@ mod tests {
             after_10_s(25_000),
             "Migrated 25 000 of 100 000 records. At this speed, the rest takes about 30 s."
         );
-        assert!(after_10_s(1000).ends_with("about 17 minutes."));
+        assert!(after_10_s(5000).ends_with("about 4 minutes."));
+        assert_eq!(after_10_s(3), "Migrated 3 of 100 000 records.");
     }
 }

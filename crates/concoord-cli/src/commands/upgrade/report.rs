@@ -48,6 +48,10 @@ enum Event {
         path: String,
         time_ms: u64,
     },
+    /// These files go back to a version that the cluster has had before.
+    EarlierFiles {
+        files: Vec<String>,
+    },
     /// The upgrade fails, but would succeed with `--drop-values`.
     DroppingFits,
     /// The upgrade has failed. If `is_temporary`, the same command may succeed in a moment.
@@ -89,6 +93,15 @@ impl Report {
 
     pub(super) fn warning(self, text: &str) {
         self.tell(&format!("Warning: {text}"), &Event::Warning { text: escape::lines(text) });
+    }
+
+    pub(super) fn earlier_files(self, files: Vec<String>) {
+        let text = format!(
+            "Warning: this upgrade goes back to an earlier version of {}. If that is not intended, \
+             the files on this host are out of date.",
+            escape::line(&files.join(", "))
+        );
+        self.tell(&text, &Event::EarlierFiles { files });
     }
 
     pub(super) fn backup(self, file: &Path) {

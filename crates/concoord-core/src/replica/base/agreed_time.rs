@@ -23,15 +23,20 @@
 //! While most clocks are right, the agreed time is never ahead by more than [`TOLERANCE_MS`]. The
 //! agreed time may be behind after an outage: if only two clocks are known, and one is behind by less
 //! than the duration of the outage, that clock is chosen. This only delays timers.
+//!
+//! A delayed health report makes the sender's clock seem behind, and so may put the agreed time behind,
+//! too. That is no fault of any clock. So a clock or a log entry counts as ahead of the agreed time only
+//! by the amount that no delay [explains](AgreedTime::delay_max_ms).
 
 use std::time::Duration;
 
 /// Two clocks agree if they differ by at most this many milliseconds.
-const TOLERANCE_MS: u64 = 500;
+pub(super) const TOLERANCE_MS: u64 = 500;
 
 #[derive(Default)]
 pub(super) struct AgreedTime {
     offset_ms: Option<i64>,
+    delay_max_ms: u64,
     /// The offset of this replica's wall clock from its monotonic time, if the last majority of
     /// clocks disagreed with it.
     overruled_ms: Option<i64>,
@@ -40,12 +45,20 @@ pub(super) struct AgreedTime {
     sorted: Vec<i64>,
 }
 
+/// What this replica knows of one wall clock.
+#[derive(Clone, Copy)]
+pub(super) struct Reading {
+    /// The time by that clock minus the local, monotonic time of this replica.
+    pub(super) offset_ms: i64,
+    /// The delay of the network may have made `offset_ms` too low by this much, but never too high.
+    pub(super) delay_max_ms: u64,
+}
+
 /// The clocks from which the agreed time is computed, each as an offset from the local, monotonic time.
 pub(super) struct Clocks<I> {
     pub(super) own_ms: i64,
-    /// The offsets from the local monotonic time of the clocks of the voters with a recent health
-    /// report, and of this replica if it is a voter.
-    pub(super) of_voters_ms: I,
+    /// The clocks of the voters with a recent health report, and of this replica if it is a voter.
+    pub(super) of_voters: I,
     pub(super) voters: usize,
     /// The offset from the local monotonic time of an imaginary clock that showed the time of the
     /// last log entry when this replica started.
@@ -53,9 +66,13 @@ pub(super) struct Clocks<I> {
 }
 
 impl AgreedTime {
-    pub(super) fn update(&mut self, clocks: Clocks<impl Iterator<Item = i64>>) {
+    pub(super) fn update(&mut self, clocks: Clocks<impl Iterator<Item = Reading>>) {
         self.sorted.clear();
-        self.sorted.extend(clocks.of_voters_ms);
+        let mut delay_max_ms = 0;
+        for reading in clocks.of_voters {
+            self.sorted.push(reading.offset_ms);
+            delay_max_ms = delay_max_ms.max(reading.delay_max_ms);
+        }
         self.sorted.sort_unstable();
         let mut result = self.offset_ms;
         let is_near_own = |offset_ms: i64| offset_ms.abs_diff(clocks.own_ms) <= TOLERANCE_MS;
@@ -67,8 +84,14 @@ impl AgreedTime {
             let middle = self.sorted.iter().skip(outer).take(self.sorted.len() - 2 * outer);
             result = middle.copied().min_by_key(|offset| offset.abs_diff(expected));
             self.overruled_ms = (!result.is_some_and(is_near_own)).then_some(clocks.own_ms);
+            self.delay_max_ms = if self.overruled_ms.is_some() { delay_max_ms } else { 0 };
         }
         self.offset_ms = result.map(|it| if is_near_own(it) { clocks.own_ms } else { it });
+    }
+
+    /// Returns by how many milliseconds the delays of health reports may have put the agreed time behind.
+    pub(super) const fn delay_max_ms(&self) -> u64 {
+        self.delay_max_ms
     }
 
     /// Returns the time on which the voters' clocks agree at the local time `now`, in milliseconds
@@ -90,12 +113,16 @@ mod tests {
     const RIGHT: i64 = 1_700_000_000_000;
     const HOUR: i64 = 3_600_000;
 
+    fn exact(offset_ms: i64) -> Reading {
+        Reading { offset_ms, delay_max_ms: 0 }
+    }
+
     /// Returns how many milliseconds the agreed time is ahead, if the clocks are ahead by `own` and
     /// `others`. The last entry is an hour old, and there are three voters.
     fn agree(time: &mut AgreedTime, own: i64, others: &[i64]) -> Option<i64> {
-        let of_voters_ms = others.iter().chain([&own]).map(|ahead| RIGHT + ahead);
+        let of_voters = others.iter().chain([&own]).map(|ahead| exact(RIGHT + ahead));
         let last_entry_ms = RIGHT - HOUR;
-        time.update(Clocks { own_ms: RIGHT + own, of_voters_ms, voters: 3, last_entry_ms });
+        time.update(Clocks { own_ms: RIGHT + own, of_voters, voters: 3, last_entry_ms });
         Some(time.at(Duration::ZERO)?.cast_signed() - RIGHT)
     }
 
@@ -105,8 +132,8 @@ mod tests {
         agree(&mut time, 0, &[0, 0]);
         assert_eq!(agree(&mut time, HOUR, &[]), Some(0));
         let own_ms = RIGHT + HOUR;
-        let of_voters_ms = [own_ms].into_iter();
-        time.update(Clocks { own_ms, of_voters_ms, voters: 1, last_entry_ms: RIGHT });
+        let of_voters = [exact(own_ms)].into_iter();
+        time.update(Clocks { own_ms, of_voters, voters: 1, last_entry_ms: RIGHT });
         assert_eq!(time.at(Duration::ZERO), Some(own_ms.cast_unsigned()));
     }
 
@@ -145,7 +172,7 @@ mod tests {
             let own_ms = RIGHT + own;
             time.update(Clocks {
                 own_ms,
-                of_voters_ms: [own_ms].into_iter(),
+                of_voters: [exact(own_ms)].into_iter(),
                 voters: 1,
                 last_entry_ms: 0,
             });

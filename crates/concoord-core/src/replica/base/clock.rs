@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use super::agreed_time::{AgreedTime, Clocks, offset_ms};
+use super::agreed_time::{AgreedTime, Clocks, Reading, TOLERANCE_MS, offset_ms};
 use crate::format::entry::Times;
 
 /// How much log time a change of leaders may lose, milliseconds.
@@ -79,14 +79,14 @@ impl Clock {
     /// voters.
     pub(super) fn agree(
         &mut self,
-        offsets_ms: impl Iterator<Item = i64>,
+        of_voters: impl Iterator<Item = Reading>,
         voters: usize,
         entry_ms: u64,
     ) {
         let entry_ms = entry_ms.saturating_add_signed(-self.test_offset_ms);
         self.agreed.update(Clocks {
             own_ms: self.own_offset_ms(),
-            of_voters_ms: offsets_ms,
+            of_voters,
             voters,
             last_entry_ms: offset_ms(entry_ms, self.started.unwrap_or_default()),
         });
@@ -114,9 +114,19 @@ impl Clock {
         self.own_ms
     }
 
-    /// Returns how far that is ahead of the agreed time; 0 if it agrees, or there is none.
+    /// Returns how far that is ahead of the agreed time. Returns 0 if the two agree, if the delay of a
+    /// link explains the difference, or if there is no agreed time.
     pub(crate) fn own_ahead_ms(&self) -> i64 {
-        self.agreed_host_ms().map_or(0, |agreed| self.own_ms.wrapping_sub(agreed).cast_signed())
+        let Some(agreed_ms) = self.agreed_host_ms() else { return 0 };
+        let ahead_ms = self.own_ms.wrapping_sub(agreed_ms).cast_signed();
+        let is_explained =
+            u64::try_from(ahead_ms).is_ok_and(|ms| ms <= TOLERANCE_MS + self.delay_max_ms());
+        if is_explained { 0 } else { ahead_ms }
+    }
+
+    /// Returns by how many milliseconds the delays of links may have put the agreed time behind.
+    pub(crate) const fn delay_max_ms(&self) -> u64 {
+        self.agreed.delay_max_ms()
     }
 
     /// Returns the agreed time without the offset of a test.

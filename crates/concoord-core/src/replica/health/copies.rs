@@ -212,6 +212,11 @@ impl Copies {
         self.follower.worker_repaired_at()
     }
 
+    /// Returns how often this replica was repaired for the lag of its worker in the last minutes.
+    pub(crate) fn recent_lag_repairs(&self, now: Duration) -> u32 {
+        self.follower.recent_lag_repairs(now)
+    }
+
     pub(crate) const fn repair_count(&self) -> u64 {
         self.follower.repair_count()
     }

@@ -83,6 +83,9 @@ pub(super) struct Fitness {
     /// Whether the worker has caught up with the other voters' workers since this replica started, or
     /// since its log last fell behind. The worker's load is compared only after that.
     has_caught_up: bool,
+    /// Whether the worker has reached the fastest other worker since it got its state, or since the log
+    /// last fell behind. Until then, a lag is not called slowness.
+    was_level: bool,
     load: Load,
     excess: Excess,
     writes: VecDeque<Write>,
@@ -214,6 +217,10 @@ impl Fitness {
         }
     }
 
+    pub(super) const fn begin_restore(&mut self) {
+        self.was_level = false;
+    }
+
     pub(super) fn add_write(&mut self, taken: Duration, now: Duration) {
         if self.writes.len() == WRITES {
             self.writes.pop_front();
@@ -224,10 +231,10 @@ impl Fitness {
     /// Discards the measurements after this process was paused, so that the pause does not count as
     /// slowness.
     pub(super) fn reset(&mut self, now: Duration) {
-        let Self { has_caught_up, .. } = *self;
+        let Self { has_caught_up, was_level, .. } = *self;
         let Excess { paused_until, .. } = self.excess;
         let excess = Excess { paused_until, ..Excess::default() };
-        *self = Self { has_caught_up, excess, measured_at: now, ..Self::default() };
+        *self = Self { has_caught_up, was_level, excess, measured_at: now, ..Self::default() };
     }
 
     /// Updates the fault of this host. Call this at each tick. If no other voter is healthy, a fault
@@ -254,12 +261,16 @@ impl Fitness {
         if !self.has_caught_up && hears_leader && finished + NEAR_ENTRIES >= best {
             self.has_caught_up = true;
             self.load = Load::default();
-            self.fault.take_if(|(fault, _)| matches!(fault, HostFault::WorkerBehind(_)));
+            self.fault.take_if(|(fault, _)| {
+                matches!(fault, HostFault::WorkerBehind(_) | HostFault::CatchingUp(_))
+            });
         }
+        self.was_level |= hears_leader && !lag.is_restoring() && finished >= best;
         let committed = voters(facts).map(|report| report.committed).max().unwrap_or(0);
         self.log.update(facts.consensus.commit_index(), committed, now);
         if self.log_behind(now) >= worker_lag::FAULT {
             self.has_caught_up = false;
+            self.was_level = false;
         }
         let load = if self.slowness(facts).is_some() { Some(&self.load) } else { None };
         self.excess.update(load, facts.is_serving_leader(), now);
@@ -292,7 +303,9 @@ impl Fitness {
             return Some(HostFault::LogBehind(self.log_behind(now)));
         }
         if lag.time() >= worker_lag::FAULT {
-            return Some(HostFault::WorkerBehind(lag.time()));
+            let fault =
+                if self.was_level { HostFault::WorkerBehind } else { HostFault::CatchingUp };
+            return Some(fault(lag.time()));
         }
         if self.excess.has_lasted(now) {
             self.slowness(facts).map(HostFault::SlowWorker)

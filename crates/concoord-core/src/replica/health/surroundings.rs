@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use concoord_protocol::host::HostFault;
+use concoord_protocol::host::{HostFault, LinkFault};
 use concoord_protocol::view::ReplicaId;
 use tracing::Level;
 
@@ -38,6 +38,7 @@ enum Subject {
     Time,
     TimeOfVoters,
     LinkFrom(ReplicaId),
+    Outages(ReplicaId),
 }
 
 struct Symptom {
@@ -102,7 +103,7 @@ fn observe(facts: Facts<'_>) -> Vec<(Subject, HostFault)> {
         && let Some(agreed_ms) = facts.clock.agreed_ms()
     {
         let ahead_ms = facts.machine.state().time_ms.saturating_sub(agreed_ms);
-        if ahead_ms > TIME_AHEAD_MS {
+        if ahead_ms > TIME_AHEAD_MS + facts.clock.delay_max_ms() {
             symptoms.push((Subject::Time, HostFault::TimeAhead(Duration::from_millis(ahead_ms))));
         }
     }
@@ -111,8 +112,14 @@ fn observe(facts: Facts<'_>) -> Vec<(Subject, HostFault)> {
     }
     for (member, _) in facts.view().members.iter().filter(|(member, _)| member.id != facts.id()) {
         let address = || member.address.clone();
+        if let Some(fault) = facts.health_reports.outages.fault(member.id, facts.now()) {
+            symptoms.push((Subject::Outages(member.id), HostFault::Link(address(), fault)));
+        }
         let fault = match facts.health_reports.of(member.id) {
             Some(heard) if heard.is_late() => HostFault::SlowLink(address(), heard.backlog),
+            Some(heard) if let Some(time) = heard.long_round_trip() => {
+                HostFault::Link(address(), LinkFault::Delayed(time))
+            }
             None if is_running(member.id, facts) => HostFault::BrokenLink(address()),
             Some(_) | None => continue,
         };
@@ -138,7 +145,7 @@ fn time_behind_a_voter(facts: Facts<'_>) -> Option<HostFault> {
     facts.view().voters().find_map(|voter| {
         let ahead_ms = facts.health_reports.of(voter.id)?.time_ahead_ms(agreed_ms, facts.now())?;
         let ahead_ms = u64::try_from(ahead_ms).ok()?;
-        if ahead_ms <= TIME_AHEAD_MS {
+        if ahead_ms <= TIME_AHEAD_MS + facts.clock.delay_max_ms() {
             return None;
         }
         Some(HostFault::ClocksApart(voter.address.clone(), Duration::from_millis(ahead_ms)))

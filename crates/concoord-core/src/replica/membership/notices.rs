@@ -6,8 +6,9 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::time::Duration;
 
-use concoord_protocol::address::Address;
+use concoord_protocol::address::{Address, is_folder_address};
 use concoord_protocol::host::FORCE_SOLO_ADVICE;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, RemovalReason, Role, View};
@@ -19,10 +20,15 @@ use crate::replica::readiness::MissingVoters;
 /// Ticks between two comparisons. Shorter events are not logged.
 const COMPARE_TICKS: u64 = 10;
 
+/// For this time after its start, a replica without a quorum assumes that the others are starting too.
+const START_TIME: Duration = Duration::from_secs(30);
+
 /// Something that an operator reads about in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Notice {
     NewLeader(Address, u64),
+    /// This replica has just started, and has had no quorum yet.
+    QuorumAwaited(MissingVoters),
     QuorumLost(MissingVoters),
     QuorumRegained,
     /// A watched member has stopped answering.
@@ -48,6 +54,7 @@ impl Notice {
                 RemovalReason::Silent | RemovalReason::Died | RemovalReason::Diverged,
             ) => Level::WARN,
             Self::NewLeader(..)
+            | Self::QuorumAwaited(_)
             | Self::QuorumRegained
             | Self::ContactRegained(_)
             | Self::Joined(_)
@@ -63,16 +70,25 @@ impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NewLeader(address, term) => write!(f, "new leader: {address} (term {term})"),
-            Self::QuorumLost(missing) => write!(
-                f,
-                "quorum lost: {missing}. This is normal while the replicas start{FORCE_SOLO_ADVICE}"
-            ),
+            Self::QuorumAwaited(missing) => {
+                write!(f, "waiting for the other replicas to start: {missing}")
+            }
+            Self::QuorumLost(missing) => write!(f, "quorum lost: {missing}{FORCE_SOLO_ADVICE}"),
             Self::QuorumRegained => f.write_str("quorum regained"),
-            Self::ContactLost(address) => write!(f, "lost contact with {address}"),
+            Self::ContactLost(address) => write!(
+                f,
+                "lost contact with {address}. This is normal if you have stopped that replica"
+            ),
             Self::ContactRegained(address) => write!(f, "regained contact with {address}"),
             Self::Joined(address) => write!(f, "{address} joined the cluster"),
             Self::Rejoined(address) => write!(f, "{address} rejoined the cluster"),
             Self::Removed(address, reason) => write!(f, "{address} was removed: {reason}"),
+            Self::Moved(from, to) if from.as_ip().is_some_and(is_folder_address) => {
+                write!(f, "the data of a folder from `concoord.open` is now served at {to}")
+            }
+            Self::Moved(from, to) if to.as_ip().is_some_and(is_folder_address) => {
+                write!(f, "the data folder of {from} is now served by `concoord.open`")
+            }
             Self::Moved(from, to) => write!(f, "{from} moved to {to}"),
             Self::VersionRaised(version) => write!(f, "raised the cluster version to {version}"),
         }
@@ -86,6 +102,8 @@ struct Situation {
     leader: Option<(Address, u64)>,
     /// The missing replicas, if there is no quorum.
     missing: Option<MissingVoters>,
+    /// Whether this replica has run for less than [`START_TIME`].
+    has_just_started: bool,
     /// Watched members that answer. The leader watches all members; a learner watches its leader.
     heard: BTreeSet<Address>,
     /// Watched members that don't answer.
@@ -96,6 +114,7 @@ struct Situation {
 #[derive(Default)]
 pub(super) struct Notices {
     leader: Option<(Address, u64)>,
+    awaits_quorum: bool,
     lacks_quorum: bool,
     silent: BTreeSet<Address>,
 }
@@ -112,7 +131,7 @@ impl Notices {
     }
 
     fn compare(&mut self, now: Situation) -> Vec<Notice> {
-        let Situation { leader, missing, heard, silent } = now;
+        let Situation { leader, missing, has_just_started, heard, silent } = now;
         let mut news = Vec::new();
         if leader != self.leader
             && let Some((address, term)) = leader.clone()
@@ -121,6 +140,11 @@ impl Notices {
             news.push(Notice::NewLeader(address, term));
         }
         match missing {
+            Some(missing) if has_just_started && self.leader.is_none() => {
+                if !std::mem::replace(&mut self.awaits_quorum, true) {
+                    news.push(Notice::QuorumAwaited(missing));
+                }
+            }
             Some(missing) if !self.lacks_quorum => {
                 self.lacks_quorum = true;
                 news.push(Notice::QuorumLost(missing));
@@ -150,6 +174,7 @@ fn situation(facts: Facts<'_>, last_leader: Option<&Address>) -> Situation {
             .and_then(|id| view.member(id))
             .map(|leader| (leader.address.clone(), facts.consensus.term())),
         missing: if may_have_quorum { None } else { facts.missing_voters() },
+        has_just_started: facts.clock.run_time() < START_TIME,
         ..Situation::default()
     };
     // A learner takes no part in elections, so it can't tell whether the voters reach each other.
@@ -229,6 +254,16 @@ mod tests {
         assert_eq!(notices.compare(no_quorum), []);
         assert_eq!(notices.compare(Situation::default()), [], "there is no leader yet");
         assert_eq!(notices.compare(calm), [Notice::QuorumRegained]);
+    }
+
+    #[test]
+    fn made_up_address_of_a_folder_is_not_logged() {
+        let folder: Address = "[100::7]:1".parse().unwrap();
+        for notice in [Notice::Moved(folder.clone(), address(1)), Notice::Moved(address(1), folder)]
+        {
+            let text = notice.to_string();
+            assert!(text.contains("127.0.0.1:1") && !text.contains("100::"), "{text}");
+        }
     }
 
     #[test]

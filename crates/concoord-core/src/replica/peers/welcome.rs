@@ -202,15 +202,17 @@ fn refuse_other_classes(hello: &PeerHello, facts: Facts<'_>) -> Option<Welcome> 
         (Some(view), Some(theirs)) => view.cluster != theirs.cluster,
     };
     if must_match && hello.class != class {
-        let advice = if facts.joined_view().is_some() && hello.view_id.is_some() {
-            TWO_CLUSTERS.into()
-        } else {
-            format!("join it with `-o {class}`, or start a cluster for the other class without -b")
-        };
+        // The default class of a stored cluster need not be in any option `-o`, so name the clusters.
+        if let (Some(view), Some(theirs)) = (facts.joined_view(), hello.view_id) {
+            let (own, other) = (view.cluster, theirs.cluster);
+            return Some(Welcome::Refused(format!(
+                "this is cluster {own}, not {other}: {TWO_CLUSTERS}"
+            )));
+        }
         let theirs = &hello.class;
         return Some(Welcome::Refused(format!(
-            "this cluster hosts {class}, not {theirs}: {advice}. The two names are only the default \
-             classes, so both sides may also host other classes"
+            "this cluster hosts {class}, not {theirs}, as its default class: join it with \
+             `-o {class}` as the first class, or start a cluster for the other class without -b"
         )));
     }
     let is_joining = hello.view_id.is_none() && !hello.member.witness;

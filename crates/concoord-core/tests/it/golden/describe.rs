@@ -95,6 +95,7 @@ pub(super) fn describe(message: &PeerMessage) -> Option<String> {
         | PeerMessage::Disk(_)
         | PeerMessage::LongLog
         | PeerMessage::Health(_)
+        | PeerMessage::TimedHealth(..)
         | PeerMessage::Tracer(_)
         | PeerMessage::Piece(_)
         | PeerMessage::ReadsDropped

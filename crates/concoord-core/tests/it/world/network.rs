@@ -181,13 +181,13 @@ impl World {
     }
 
     pub(super) fn send(&mut self, from: usize, id: ReplicaId, message: PeerMessage) {
-        self.messages_sent +=
-            u64::from(!matches!(message, PeerMessage::Health(_) | PeerMessage::Tracer(_)));
+        self.messages_sent += u64::from(!message.is_health_report());
         let Some(to) = self.nodes.iter().position(|node| node.id == id) else { return };
         let lost = self.cut.contains(&(from, to)) || self.random.below(1000) < self.loss_percent;
         let delay = 20
             + self.random.below(200)
-            + if self.random.chance(2) { self.random.below(30_000) } else { 0 };
+            + if self.random.chance(2) { self.random.below(30_000) } else { 0 }
+            + self.inbound_delays.get(&to).copied().unwrap_or(0);
         let ends = (self.nodes[from].id, self.nodes[to].incarnation);
         if is_snapshot(&message) {
             self.record("snapshot sent");

@@ -5,6 +5,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use concoord_protocol::host::REPAIR_MEMORY;
 use concoord_protocol::view::ReplicaId;
 use concoord_store::reconcile::ReconcileError;
 use concoord_store::{Summaries, View};
@@ -78,8 +79,8 @@ pub(super) struct Follower {
     /// The pause between repairs of any cause. Without it, a class that diverges at each call would
     /// keep all replicas busy.
     pacing: Pacing,
-    /// When the last repair of a lagging worker has ended.
-    lag_repaired_at: Option<Duration>,
+    /// When the last repairs of a lagging worker have ended, the oldest first.
+    lag_repairs: Vec<Duration>,
     repair_count: u64,
     /// When the last repair of a stuck worker has ended.
     worker_repaired_at: Option<Duration>,
@@ -149,6 +150,10 @@ impl Follower {
 
     pub(super) const fn worker_repaired_at(&self) -> Option<Duration> {
         self.worker_repaired_at
+    }
+
+    pub(super) fn recent_lag_repairs(&self, now: Duration) -> u32 {
+        self.lag_repairs.iter().filter(|at| now < **at + REPAIR_MEMORY).count() as u32
     }
 
     pub(super) const fn repair_count(&self) -> u64 {
@@ -302,7 +307,8 @@ impl Follower {
         reconciliation.end(true, actions);
         self.pacing.record(facts.now().saturating_sub(since), facts);
         if cause == RepairCause::Lag {
-            self.lag_repaired_at = Some(facts.now());
+            self.lag_repairs.retain(|at| facts.now() < *at + REPAIR_MEMORY);
+            self.lag_repairs.push(facts.now());
         }
         self.repair_count += 1;
         if cause == RepairCause::StuckWorker {
@@ -334,12 +340,12 @@ impl Follower {
     }
 
     pub(super) fn state_replaced(&mut self) {
-        let Self { source, pacing, lag_repaired_at, repair_count, worker_repaired_at, .. } =
+        let Self { source, pacing, lag_repairs, repair_count, worker_repaired_at, .. } =
             std::mem::take(self);
         *self = Self {
             source,
             pacing,
-            lag_repaired_at,
+            lag_repairs,
             repair_count,
             worker_repaired_at,
             ..Self::default()
@@ -443,7 +449,8 @@ impl Follower {
     /// makes no host faster, and starting a new worker costs the host further time. Under pressure no
     /// lag is tolerated, because the repair must free memory or disk space.
     fn tolerates_lag(&self, status: LocalStatus<'_>, facts: Facts<'_>) -> bool {
-        let stays_slow = self.lag_repaired_at.is_some_and(|at| facts.now() < at + STAYS_SLOW_TIME);
+        let stays_slow =
+            self.lag_repairs.last().is_some_and(|at| facts.now() < *at + STAYS_SLOW_TIME);
         stays_slow && status.pressure == Pressure::Low && status.lag.with_reads() < REPAIR_AGAIN
     }
 
