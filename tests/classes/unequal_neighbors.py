@@ -9,14 +9,18 @@ import concoord
 class Audit:
     def __init__(self):
         self.ticks = 0
+        self.timers = []
 
     def act(self, hosts, events=0, timers=0, delay=0):
         """Emit events and set timers, but only on these hosts."""
         if os.environ.get("NEIGHBOR_HOST") in hosts:
             for number in range(events):
                 concoord.emit(number)
-            for _ in range(timers):
-                concoord.call_later(delay, "tick")
+            self.timers += [concoord.call_later(delay, "tick") for _ in range(timers)]
+
+    @concoord.readonly
+    def timer_numbers(self):
+        return self.timers
 
     def tick(self):
         self.ticks += 1

@@ -1,10 +1,6 @@
 """Limits apply before memory is taken, and work grows no faster than the data."""
 
-import copy
 import hashlib
-import json
-import operator
-import pickle
 
 import pytest
 from costly_calls import Holder
@@ -15,8 +11,6 @@ from test_stored_objects import continued
 import concoord
 from concoord._host.json import results
 from concoord._host.runtime.determinism import Draws
-from concoord._values import common, long_items
-from concoord._values.iterators import Items
 
 SOURCE, TICKET = "costly_calls.Source", "costly_calls.Ticket"
 
@@ -34,6 +28,7 @@ def test_any_of_in_a_method_stops_reading_at_its_limit(source):
 def test_iterator_of_ordinary_instances_ends_at_a_limit_of_their_size(source):
     error = source.call("blobs", 100, 1 << 20)
     assert "ResultTooLargeError" in repr(error)
+    assert "at most 64 MiB" in repr(error)
     assert source.call("count_made") == 64
 
 
@@ -77,53 +72,6 @@ def test_negative_size_of_a_draw_is_an_error_from_version_5_on(source):
     assert "negative argument" in repr(source.call("draw_shared", -1))
     source.version = 4
     assert [len(it) for it in source.call("draw", 4, -1)] == [4, 59]
-
-
-def received(count):
-    return common.build("iterator", {"items": list(range(count))}, None)
-
-
-def test_loop_of_next_does_not_move_the_remaining_items():
-    items = received(20_000)
-    moved = 0
-    for expected in range(20_000):
-        before = list.__len__(items)
-        assert len(items) == 20_000 - expected
-        assert next(items) == expected
-        # A list gets shorter at its front only by moving all other items.
-        moved += before if list.__len__(items) < before else 0
-    assert not items
-    assert next(items, "end") == "end"
-    assert moved <= 20_000 * long_items.MOVES_MAX
-
-
-USES = [
-    list, tuple, sum, repr, str, json.dumps, copy.copy, copy.deepcopy,
-    lambda it: list(reversed(it)),
-    lambda it: [it[0], it[-1], it[:2], 0 in it, it.index(300), it.count(1)],
-    lambda it: [it == list(range(200, 5000)), list(range(200, 5000)) == it, it < [199]],
-    lambda it: operator.add([1], it),
-    lambda it: operator.add(it, [1]),
-    lambda it: operator.iadd([1], it),
-    lambda it: [2 * it, it * 2],
-    lambda it: [it.pop(0), it.insert(0, 7), it.append(8), it.sort(), next(it)],
-    lambda it: [iterator := iter(it), next(it), next(iterator)][1:],
-    lambda it: pickle.loads(pickle.dumps(it)),
-    lambda it: next(concoord.decode(concoord.encode(it))),
-]  # fmt: skip
-
-
-@pytest.mark.parametrize("use", USES)
-def test_long_iterator_is_the_list_of_its_remaining_items(use):
-    items, expected = received(5000), Items(range(200, 5000))
-    assert [next(items) for _ in range(200)] == list(range(200))
-    assert use(items) == use(expected)
-    assert items == expected
-
-
-def test_long_iterator_overrides_each_method_of_list_that_reads_items():
-    others = {"__class_getitem__", "__doc__", "__getattribute__", "__new__", "__sizeof__"}
-    assert set(vars(list)) - set(vars(long_items.LongItems)) <= {*others, "__hash__"}
 
 
 def test_plain_json_of_an_array_does_not_visit_its_rows(monkeypatch):

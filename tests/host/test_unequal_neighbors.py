@@ -40,7 +40,7 @@ def take(reader, last):
 
 
 @pytest.mark.parametrize("acts_at_leader", [False, True])
-def test_events_and_draws_are_the_same_at_all_replicas_and_after_a_failover(cluster, acts_at_leader):
+def test_events_and_draws_are_the_same_everywhere_and_after_a_failover(cluster, acts_at_leader):
     leader = cluster.leader()
     hosts = [str(n) for n in range(3) if (n == leader) == acts_at_leader]
     with (
@@ -102,38 +102,37 @@ def act(timers):
 
 
 @pytest.mark.parametrize("timers", [1, 20])
-def test_timers_have_the_same_numbers_entries_and_draws_beside_other_timers(monkeypatch, timers):
+def test_timers_have_the_same_numbers_and_draws_beside_other_timers(monkeypatch, timers):
     def run(worker):
-        seen = []
         worker.apply(act(timers), ("draw_later", (1, 10)))
-        worker.apply(("book",), clock_ms=1000)
-        seen.append(worker.read("drawn"))
-        worker.apply(("turn of 1",), clock_ms=1001)
-        seen.append(worker.read("drawn"))
-        return seen, worker.read("timer_numbers")
+        worker.apply(act(0), clock_ms=1000)
+        for clock_ms in range(1001, 1040):
+            worker.apply(("turn of 1",), clock_ms=clock_ms)
+        return worker.read("drawn"), worker.read("timer_numbers")
 
     with workers(monkeypatch, version=5) as (quiet, busy):
         assert run(busy) == run(quiet)
         assert len(set(quiet.read("drawn"))) == 10
 
 
-def test_timer_that_is_due_after_the_backlog_of_another_class_fires_in_time(monkeypatch):
+def test_timer_waits_for_the_earlier_timers_of_another_class_and_that_is_reported(monkeypatch):
     with workers(monkeypatch, version=5) as (quiet, busy):
         for worker in quiet, busy:
-            worker.apply(act(20))
-            worker.apply(("draw_later", (1,)))
+            worker.apply(act(20), ("draw_later", (1,)))
             worker.apply(act(0), clock_ms=1000)
-            assert len(worker.read("drawn")) == 1
+        assert (len(quiet.read("drawn")), len(busy.read("drawn"))) == (1, 0)
+        assert (quiet.steps_with_timers_left, len(busy.steps_with_timers_left)) == ([], 1)
+        busy.apply(("turn of 100",), clock_ms=1001)
         assert busy.read("drawn") == quiet.read("drawn")
-        assert (quiet.steps_with_timers_left, busy.steps_with_timers_left) == ([], [2, 3])
 
 
-def test_draws_do_not_depend_on_the_timers_of_other_objects_of_the_class(monkeypatch):
-    with workers(monkeypatch, version=5) as (quiet, busy):
-        for worker, count in (quiet, 0), (busy, 3):
-            worker.apply(("draw_later", (1, count), CallInfo(name="other")), ("draw_later", (1,)))
-            worker.apply(("turn of 100",), clock_ms=1000)
-        assert busy.read("drawn") == quiet.read("drawn") != []
+def test_timers_of_two_classes_have_different_numbers(monkeypatch):
+    with workers(monkeypatch, version=5) as (_, busy):
+        busy.apply(act(5), ("draw_later", (1, 5)))
+        numbers = busy.read("timer_numbers")
+        busy.of = AUDIT
+        numbers += busy.read("timer_numbers")
+        assert len(set(numbers)) == 10
 
 
 def test_version_4_keeps_its_numbers_entries_and_draws(monkeypatch):

@@ -377,3 +377,10 @@ def test_time_in_a_job_or_a_rule_warns_of_its_lost_zone(jobs, schedule):
         task.start(noon)
     with pytest.warns(ConcoordWarning, match="keeps its moment"):
         schedule.set_rule(cron="0 9 1 * *", task=task, args=[noon])
+
+
+@pytest.mark.parametrize(("release", "per_key"), [("2.2", 1), ("", None)])
+def test_rule_by_name_has_its_key_to_itself_only_as_in_2_2(schedule, monkeypatch, release, per_key):
+    monkeypatch.setenv("CONCOORD_COMPAT", release)
+    schedule.set_rule(every=HOUR, task="report", queue="reports", key="k")
+    assert schedule._call("status")["task"].get("per_key") == per_key

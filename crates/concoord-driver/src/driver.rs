@@ -86,7 +86,6 @@ impl Driver {
             return Ok(());
         }
         self.objects().begin_entry(entry.index);
-        runner.context().reset_timer_counts();
         freeing::free_due(self.objects(), self.clock_ms());
         let is_skipped = first.is_some_and(|call| call.step.is_skipped());
         if runner.rules().contains_failures {

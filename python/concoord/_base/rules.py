@@ -34,7 +34,7 @@ class Rules:
     keeps_sentinels: bool = True
     """A module's sentinel is pickled by its name."""
     has_unique_timer_numbers: bool = True
-    """No two objects of a class get the same number for a timer."""
+    """No two objects get the same number for a timer."""
     saves_early: bool = True
     """Small data-only objects are also saved between checkpoints."""
     lists_types: bool = True
@@ -135,7 +135,7 @@ class Rules:
     warns_of_lost_classes: bool = True
     """The caller is warned if an argument becomes an annotated class with another name."""
     isolates_timers: bool = True
-    """Other classes change neither the number of a timer, nor its entry, nor what it draws."""
+    """Other classes change neither the number of a timer nor what it draws."""
 
 
 LATEST = Rules()

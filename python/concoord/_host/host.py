@@ -246,16 +246,13 @@ class Host:
         draws.step = session, sequence, thread, method, called
         origins.timer = None
 
-    def seed_timer(self, class_name: str, name: str, number: int, step: int, count: int) -> None:
-        """Prepare for a timer: seed its random numbers, and reset its budget and its warnings.
-
-        `count` is how many timers of the object have fired in this entry, including this one.
-        `step` is the number of the running step. It keeps the seeds apart if an upgrade splits an
-        entry, and so restarts the count.
-        """
+    def seed_timer(self, class_name: str, name: str, number: int, due: int) -> None:
+        """Prepare for a timer: seed its random numbers, and reset its budget and its warnings."""
         _forget_last_call()
         if rules.current.isolates_timers:
-            draws.step = "timer of entry", (class_name, name), step, count
+            # This seed lacks the running entry, since the timers of other classes may delay the
+            # timer to a later entry. A retry keeps the timer's number, but is due at another time.
+            draws.reset(f"timer {number} of {class_name, name}, due at {due}".encode())
         else:
             draws.step = "timer", (class_name, name), number
         origins.timer = origins.Timer(class_name, name, number)

@@ -18,7 +18,6 @@ from concoord._base import rules
 from concoord._values import arrays
 from concoord._values.frozen import unfrozen as unfrozen
 from concoord._values.iterators import BUILT_IN_VIEWS, BYTES_MAX, MAPPING_VIEWS, Items, Substitute
-from concoord._values.long_items import LongItems, received_items
 from concoord._values.marks import Mark
 
 if TYPE_CHECKING:
@@ -37,7 +36,7 @@ FACTORIES = {
 
 TYPES = frozenset({
     collections.deque, collections.Counter, collections.OrderedDict, collections.defaultdict,
-    range, slice, Items, LongItems,
+    range, slice, Items,
 })  # fmt: skip
 
 _STANDARD_VIEWS = {*MAPPING_VIEWS, abc.KeysView, abc.ValuesView, abc.ItemsView}
@@ -126,7 +125,7 @@ def build(name: str, fields: dict[str, Any], numpy: Any) -> Any:
         case "view", {"items": list() | dict() as items}:
             return items
         case "iterator", {"items": list(items)}:
-            return received_items(items)
+            return Items(items)
         case "mark", {"name": str(mark)} if mark in _MARKS:
             return _MARKS[mark]
         case "number", {"name": dtype, "value": number}:
@@ -177,7 +176,7 @@ def _other_fields(value: Any) -> tuple[str, dict[str, Any]]:
         return "mark", {"name": value.name}
     if cls is AsJson:
         return "json", {"root": value.data}
-    if issubclass(cls, Items):
+    if cls is Items:
         return "iterator", {"items": list(value)}
     if arrays.is_number(value):
         return "number", {"name": value.dtype.name, "value": value.item()}

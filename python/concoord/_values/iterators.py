@@ -131,7 +131,9 @@ def drained(items: Any, error: type[Exception]) -> list[Any]:
             room -= OTHER_BYTES
             if rules.current.limits_unsendable_items:
                 _try_to_pickle(item, pickler)
-        if room < 0 or pickled.total > PICKLED_BYTES_MAX:
+            if pickled.total > PICKLED_BYTES_MAX:
+                raise error("the instances in an iterator may take at most 64 MiB: use parts")
+        if room < 0:
             raise error("the items of an iterator may take at most 4 MiB: send them in parts")
         found.append(item)
     return found

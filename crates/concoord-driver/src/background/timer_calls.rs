@@ -89,9 +89,8 @@ pub(super) fn fire(
     timer: Timer<'_>,
     session: Option<u64>,
 ) -> PyResult<()> {
-    let py = timer.method.py();
-    let count = runner.context().count_timer(key);
-    steps::reseed(py, runner, &Seed::Timer { key, number: timer.number, count })?;
+    let seed = Seed::Timer { key, number: timer.number, due: timer.due };
+    steps::reseed(timer.method.py(), runner, &seed)?;
     call(runner, key, timer, session)
 }
 

@@ -5,10 +5,9 @@
 //! fire no timers at their beginning. But before a call changes an object, all overdue timers of
 //! that object fire. A read-only call may still see the state from before these timers.
 //!
-//! From cluster version 5 on, these rules apply to each class separately. So a class that is not
-//! deterministic can't move the timers of another class to other entries. A follower may still have
-//! overdue timers that the leader lacks, and for which no turn comes. So a step reports that timers
-//! are left, and the comparison of the answers takes such a follower out of service.
+//! If a class is not deterministic, a follower may have overdue timers that the leader lacks. No turn
+//! comes for these timers, so all timers would stop at that follower. Therefore a step reports that
+//! timers are left, and the comparison of the answers takes such a follower out of service.
 //!
 //! A timer of `call_later` follows log time, and a timer of `call_at` follows wall clock time. Each
 //! entry contains both times. The leader can only wait for a log time. So for a timer of `call_at`,
@@ -25,14 +24,14 @@ use pyo3::prelude::*;
 
 use super::session_ends::SessionEnds;
 use super::timer_calls::{self, Loaded};
-use crate::base::classes::{Class, Key};
+use crate::base::classes::Key;
 use crate::objects::keys::{self, DUE, WALL_CLOCK};
 use crate::objects::wait_indexes::{Clock, FirstTimer};
 use crate::python::cells::Exclusive;
 use crate::python::host::Timer;
 use crate::runner::Runner;
 
-/// At most this many timers of a [`Queue`] fire at the beginning of an entry.
+/// At most this many timers fire at the beginning of an entry.
 const TIMERS_MAX: u32 = 8;
 
 /// While a timer of `call_at` is pending, the worker asks for an entry at intervals between these
@@ -51,18 +50,6 @@ pub(crate) struct Timers {
     must_report: Exclusive<bool>,
 }
 
-/// The timers that share one limit in an entry: those of one class, or up to cluster version 4
-/// those of all classes.
-struct Queue<'a> {
-    classes: &'a [Arc<Class>],
-    /// The class whose header stores whether due timers of this queue are left.
-    owner: &'a Class,
-    /// How many more timers may fire.
-    limit: u32,
-    /// The most overdue timer; `None` if no timer is due.
-    first: Option<FirstTimer>,
-}
-
 impl Timers {
     pub(crate) fn new(runner: Arc<Runner>, session_ends: SessionEnds) -> Self {
         Self {
@@ -77,59 +64,33 @@ impl Timers {
     /// left overdue timers. Also fires none if the entry's first step `is_skipped`, because loading
     /// the timers' objects may be what has crashed the workers.
     pub(crate) fn begin_entry(&self, py: Python<'_>, is_skipped: bool) -> PyResult<()> {
-        let headers = self.runner.objects().headers();
-        self.fire_due(
-            py,
-            |owner| if is_skipped || headers.has_overdue(owner) { 0 } else { TIMERS_MAX },
-        )
+        let must_wait = is_skipped || self.runner.objects().headers().has_overdue();
+        self.take_turn(py, if must_wait { 0 } else { TIMERS_MAX })
     }
 
-    /// Fires at most `count` due timers of each [`Queue`].
+    /// Fires at most `count` due timers, the most overdue first. Records whether due timers are
+    /// left.
     pub(super) fn take_turn(&self, py: Python<'_>, count: u32) -> PyResult<()> {
-        self.fire_due(py, |_| count)
-    }
-
-    /// Fires due timers, the most overdue first, and records whether any are left. `limit` returns
-    /// the limit of the queue with that owner.
-    fn fire_due(&self, py: Python<'_>, limit: impl Fn(&Class) -> u32) -> PyResult<()> {
-        let all = &self.runner.objects().classes().by_name;
-        let classes_per_queue = if self.has_queue_per_class() { 1 } else { all.len().max(1) };
-        let mut queues = Vec::new();
-        for classes in all.chunks(classes_per_queue) {
-            let owner = classes.first().expect("no chunk is empty");
-            queues.push(Queue { classes, owner, limit: limit(owner), first: None });
-        }
-        loop {
-            // A timer may set or cancel timers of other classes, through `concoord.get`.
-            for queue in &mut queues {
-                queue.first = self.most_overdue_of(py, queue.classes)?;
-            }
-            let open = queues.iter_mut().filter(|queue| queue.limit > 0);
-            let firsts = open.filter_map(|queue| Some((queue.first.as_ref()?, &mut queue.limit)));
-            let next = firsts.min_by_key(|(timer, _)| self.remaining_ms(timer.due));
-            let Some((FirstTimer { due, key }, limit)) = next else { break };
+        let mut first = self.most_overdue(py)?;
+        for _ in 0..count {
+            let Some(FirstTimer { due, key }) = &first else { break };
             let in_index = keys::join(DUE, &[*due], &key.name).into();
             let loaded = timer_calls::load(py, &self.runner, key, &[in_index])?;
-            let must_stop = loaded == Loaded::Ready && !self.fire_first(py, key)?;
-            // Up to cluster version 4, the timer counts as left even if it no longer exists.
-            if must_stop && !self.has_queue_per_class() {
+            if loaded == Loaded::Ready && !self.fire_first(py, key)? {
                 break;
             }
-            *limit = if must_stop { 0 } else { *limit - 1 };
+            first = self.most_overdue(py)?;
         }
-        for queue in &queues {
-            self.runner.objects().headers().set_has_overdue(queue.owner, queue.first.is_some());
-        }
-        let has_left_timers = queues.iter().any(|queue| queue.first.is_some());
-        self.set_has_left_timers(has_left_timers);
-        if has_left_timers && self.has_queue_per_class() {
+        self.set_has_left_timers(first.is_some());
+        self.runner.objects().headers().set_has_overdue(first.is_some());
+        if first.is_some() && self.runner.rules().isolates_timers {
             self.must_report.with(|must_report| *must_report = true);
         }
         Ok(())
     }
 
-    /// Returns whether due timers were left unfired since the last call, if the cluster version
-    /// reports that.
+    /// Returns whether due timers were left unfired since the last call. Before cluster version 5,
+    /// this is always false.
     pub(crate) fn take_report(&self) -> bool {
         self.must_report.with(std::mem::take)
     }
@@ -146,7 +107,7 @@ impl Timers {
         // (banned, like a blocked method) or has failed. So such an object may have overdue timers
         // in any case.
         let is_left_out = objects.headers().is_blocked(key, LOAD) || objects.is_set_aside(key);
-        let may_have_overdue = is_left_out || self.has_left_timers_of(&key.class);
+        let may_have_overdue = is_left_out || self.has_left_timers();
         self.session_ends.release_ended(py, key)?;
         if may_have_overdue {
             while self.fire_first(py, key)? {}
@@ -186,25 +147,19 @@ impl Timers {
         if must_sweep || (self.has_left_timers() && self.most_overdue(py)?.is_some()) {
             return Ok(Some(now + 1));
         }
-        let firsts = self.firsts(py, &self.runner.objects().classes().by_name)?;
-        let times = firsts.into_iter().map(|FirstTimer { due, .. }| match Clock::of(due) {
-            Clock::Log => due,
-            Clock::Wall => now + self.remaining_ms(due).clamp(CHECK_MS_MIN, CHECK_MS_MAX) as u64,
-        });
+        let times =
+            self.firsts(py)?.into_iter().map(|FirstTimer { due, .. }| match Clock::of(due) {
+                Clock::Log => due,
+                Clock::Wall => {
+                    now + self.remaining_ms(due).clamp(CHECK_MS_MIN, CHECK_MS_MAX) as u64
+                }
+            });
         Ok(times.min())
     }
 
     /// Returns the most overdue timer of all objects; `None` if no timer is due.
     pub(crate) fn most_overdue(&self, py: Python<'_>) -> PyResult<Option<FirstTimer>> {
-        self.most_overdue_of(py, &self.runner.objects().classes().by_name)
-    }
-
-    fn most_overdue_of(
-        &self,
-        py: Python<'_>,
-        classes: &[Arc<Class>],
-    ) -> PyResult<Option<FirstTimer>> {
-        let mut due = self.firsts(py, classes)?;
+        let mut due = self.firsts(py)?;
         due.retain(|timer| self.remaining_ms(timer.due) <= 0);
         Ok(due.into_iter().min_by(|one, other| {
             let by_time = self.remaining_ms(one.due).cmp(&self.remaining_ms(other.due));
@@ -228,20 +183,6 @@ impl Timers {
         self.has_left_timers.with(|own| *own)
     }
 
-    fn has_left_timers_of(&self, class: &Class) -> bool {
-        if self.has_queue_per_class() {
-            self.runner.objects().headers().has_overdue(class)
-        } else {
-            self.has_left_timers()
-        }
-    }
-
-    /// `LocalObjects` has no turns, and so no queues.
-    fn has_queue_per_class(&self) -> bool {
-        let rules = self.runner.rules();
-        rules.isolates_timers && rules.contains_failures
-    }
-
     fn remaining_ms(&self, due: u64) -> i64 {
         let context = self.runner.context();
         let now = match Clock::of(due) {
@@ -253,10 +194,10 @@ impl Timers {
 
     /// Returns the earliest timer for each class and each of the two clocks. Leaves out a timer if
     /// the loading of its object is blocked.
-    fn firsts(&self, py: Python<'_>, classes: &[Arc<Class>]) -> PyResult<Vec<FirstTimer>> {
+    fn firsts(&self, py: Python<'_>) -> PyResult<Vec<FirstTimer>> {
         let objects = self.runner.objects();
         let mut firsts = Vec::new();
-        for class in classes {
+        for class in &objects.classes().by_name {
             for clock in [Clock::Log, Clock::Wall] {
                 if let Some(timer) = objects.wait_indexes().first_timer(py, class, clock)?
                     && !objects.headers().is_blocked(&timer.key, LOAD)

@@ -33,8 +33,8 @@ pub(crate) struct Header {
     /// The log time at which the next batch of items of dropped `SortedDict`s (cleared, or no
     /// longer part of an object) is deleted; `None` if there is nothing to delete.
     frees_at_ms: Option<u64>,
-    /// Whether the last entry has left due timers of the class unfired. Up to cluster version 4, only
-    /// the class whose name sorts first stores this, for the timers of all classes.
+    /// Whether the last entry has left due timers unfired, in any class. This concerns the whole
+    /// worker, so only the header of the class whose name sorts first stores it.
     has_overdue: bool,
     /// How often timers and the cleanup for ended sessions have crashed workers. Only cluster
     /// version 2 counts this. It concerns the whole worker, so only the header of the class whose
@@ -210,18 +210,18 @@ impl Headers {
         })
     }
 
-    /// Issues a number for a timer or a `SortedDict`. The number is greater than `floor`, and
-    /// greater than the last number of the class.
-    pub(super) fn next_number(&self, class: &Class, floor: u64) -> u64 {
-        self.of(class, |header| {
-            header.last_number = floor.max(header.last_number) + 1;
-            header.last_number
-        })
+    /// Returns the last number that the class has given to a timer or a `SortedDict`.
+    pub(super) fn last_number(&self, class: &Class) -> u64 {
+        self.of(class, |header| header.last_number)
     }
 
-    /// Returns the highest number that a timer or a `SortedDict` of any class was given.
+    /// Returns the highest [`Self::last_number`] of all classes.
     pub(super) fn highest_number(&self) -> u64 {
         self.all.with(|all| all.iter().map(|it| it.current.last_number).max()).unwrap_or(0)
+    }
+
+    pub(super) fn set_last_number(&self, class: &Class, number: u64) {
+        self.of(class, |header| header.last_number = number);
     }
 
     pub(crate) fn set_blocks(&self, classes: &Classes, blocks: &[Block]) {
@@ -316,12 +316,12 @@ impl Headers {
         self.of(class, |header| header.has_unerased_removals = true);
     }
 
-    pub(crate) fn has_overdue(&self, class: &Class) -> bool {
-        self.of(class, |header| header.has_overdue)
+    pub(crate) fn has_overdue(&self) -> bool {
+        self.tracked(self.first, |first| first.current.has_overdue)
     }
 
-    pub(crate) fn set_has_overdue(&self, class: &Class, has_overdue: bool) {
-        self.of(class, |header| header.has_overdue = has_overdue);
+    pub(crate) fn set_has_overdue(&self, has_overdue: bool) {
+        self.tracked(self.first, |first| first.current.has_overdue = has_overdue);
     }
 
     pub(crate) fn failures<T>(&self, code: impl FnOnce(&mut FailureCounts) -> T + Send) -> T {

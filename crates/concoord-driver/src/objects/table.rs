@@ -172,14 +172,23 @@ impl Objects {
         self.changed.begin_entry(index);
     }
 
-    /// Issues a number for a timer or a `SortedDict`. The class has never used the number before,
-    /// and the number is greater than `last`.
+    /// Issues a number for a timer or a `SortedDict`. The number was never used before, and is
+    /// greater than `last`.
     pub(crate) fn unique_number(&self, class: &Class, last: u64) -> u64 {
-        let of_entry = FIRST_TIMER_NUMBER + self.index() * TIMER_NUMBERS_PER_ENTRY;
-        // Up to cluster version 4, all classes share one sequence of numbers.
-        let of_others =
-            if self.rules().isolates_timers { 0 } else { self.headers.highest_number() };
-        self.headers.next_number(class, of_entry.max(last).max(of_others))
+        let floor = last.max(FIRST_TIMER_NUMBER + self.index() * TIMER_NUMBERS_PER_ENTRY);
+        let number = if self.rules().isolates_timers {
+            // With n classes, each class owns every nth number. So the numbers of a class don't
+            // depend on how many numbers the other classes have taken.
+            let classes = &self.classes().by_name;
+            let count = classes.len() as u64;
+            let place = classes.partition_point(|other| other.name < class.name) as u64;
+            let floor = floor.max(self.headers.last_number(class));
+            (floor / count + 1) * count + place
+        } else {
+            floor.max(self.headers.highest_number()) + 1
+        };
+        self.headers.set_last_number(class, number);
+        number
     }
 
     /// Marks the list of the types in a class's records as unknown. The next upgrade must then read

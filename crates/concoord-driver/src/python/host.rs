@@ -64,7 +64,7 @@ python_class! {
         fn end_request();
         #[expect(clippy::too_many_arguments, reason = "a dict would slow each call")]
         fn seed_step(session: u64, sequence: u64, thread: u64, method: &str, class: Option<&str>, name: Option<&str>);
-        fn seed_timer(class: &str, name: &str, number: u64, step: u64, count: u64);
+        fn seed_timer(class: &str, name: &str, number: u64, due: u64);
         fn seed_lost_hook(class: &str, name: &str, session: u64);
         fn seed_removal(class: &str, name: &str);
         fn reset_budget();

@@ -1,9 +1,6 @@
-//! The context of the running step: its times, its first fencing token, how many items of
-//! `SortedDict`s it has used, and how many timers its entry has fired.
+//! The context of the running step: its times, its first fencing token, and how many items of
+//! `SortedDict`s it has used.
 
-use foldhash::HashMap;
-
-use crate::base::classes::Key;
 use crate::python::cells::Exclusive;
 
 #[derive(Default)]
@@ -15,8 +12,6 @@ struct State {
     time_ms: u64,
     first_token: u64,
     touched_items: usize,
-    /// How many timers of each object have fired in the running entry.
-    timer_counts: HashMap<Key, u64>,
 }
 
 impl Context {
@@ -58,18 +53,5 @@ impl Context {
 
     pub(super) fn reset_touched_items(&self) {
         self.0.with(|state| state.touched_items = 0);
-    }
-
-    /// Counts a timer that fires. Returns how many timers of its object have fired in this entry.
-    pub(crate) fn count_timer(&self, key: &Key) -> u64 {
-        self.0.with(|state| {
-            let count = state.timer_counts.entry(key.clone()).or_default();
-            *count += 1;
-            *count
-        })
-    }
-
-    pub(crate) fn reset_timer_counts(&self) {
-        self.0.with(|state| state.timer_counts.clear());
     }
 }

@@ -22,8 +22,7 @@ pub(crate) enum Seed<'a> {
     Timer {
         key: &'a Key,
         number: u64,
-        /// How many timers of the object have fired in this entry, including this one.
-        count: u64,
+        due: u64,
     },
     LostHook {
         key: &'a Key,
@@ -51,9 +50,8 @@ pub(crate) fn reseed(py: Python<'_>, runner: &Runner, seed: &Seed<'_>) -> PyResu
             let name = object.map(|object| &*object.name);
             host.seed_step(py, id.session.0, id.sequence, thread, method, class, name)
         }
-        Seed::Timer { key, number, count } => {
-            let step = runner.context.first_token();
-            host.seed_timer(py, &key.class.name, &key.name, number, step, count)
+        Seed::Timer { key, number, due } => {
+            host.seed_timer(py, &key.class.name, &key.name, number, due)
         }
         Seed::LostHook { key, session } => {
             host.seed_lost_hook(py, &key.class.name, &key.name, session)

@@ -253,7 +253,7 @@ pub enum HostedStep {
     /// Run the steps of these calls as one, all or none. The call has only an id and a method.
     Transaction(MethodCall, Vec<Self>),
     /// As [`HostedStep::Wake`], but fire at most this many of the due timers that earlier log
-    /// entries have left unfired. From cluster version 5 on, the limit applies to each class.
+    /// entries have left unfired.
     Fire(u32),
     /// Replace the blocks.
     SetBlocks(Vec<Block>),

@@ -38,7 +38,20 @@ pub(crate) fn remove(value: &mut Value) {
             remove_from_attributes(&mut instance.fields);
             remove_from_attributes(&mut instance.uncompared);
         }
-        _ => {}
+        Value::None
+        | Value::Bool(_)
+        | Value::Int(_)
+        | Value::BigInt(_)
+        | Value::Float(_)
+        | Value::Str(_)
+        | Value::Bytes(_)
+        | Value::DateTime(_)
+        | Value::Date(_)
+        | Value::Time(_)
+        | Value::TimeDelta { .. }
+        | Value::Decimal(_)
+        | Value::Uuid(_)
+        | Value::Complex(..) => {}
     }
 }
 

@@ -62,7 +62,7 @@ _limited: dict[int | None, Library] = {}
 
 
 def follow_rules() -> None:
-    """Limit those loaded libraries to one thread for which the cluster version asks for that.
+    """Limit loaded libraries to one thread, if the cluster version asks for that.
 
     The other libraries get their earlier numbers of threads back.
     """

@@ -2,6 +2,7 @@
 
 import fnmatch
 import os
+import warnings
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,12 @@ import concoord
 
 def pytest_configure() -> None:
     assert Path(concoord.__file__).parent == Path(os.environ["OLD_SUITE_PACKAGE"])
+
+
+@pytest.fixture(autouse=True)
+def without_the_warning_of_lost_classes() -> None:
+    """Ignore this warning of release 2.4, since some old tests turn all warnings into errors."""
+    warnings.filterwarnings("ignore", ".*so the value loses its class")
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -91,7 +91,7 @@ impl RunTimes {
         let divisor = if is_worth_splitting { OBJECT_DIVISOR } else { 1 };
         if time > self.slow_unit / divisor {
             let unit = Unit { kind, object: key.object_name(), ..Unit::default() };
-            let object_bytes = is_worth_splitting.then_some(bytes as u64);
+            let object_bytes = if is_worth_splitting { Some(bytes as u64) } else { None };
             self.add_slow(SlowUnit { unit, time, object_bytes });
         }
     }
