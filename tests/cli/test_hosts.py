@@ -73,7 +73,7 @@ def test_status_waits_until_another_host_may_be_stopped(tmp_path):
         hosts.keeper.work("missed")
         late = hosts.run("status", "--wait=1s", "-b", hosts.bootstrap)
         assert (late.returncode, late.stdout.split("  ")[0]) == (9, "AT RISK")
-        assert f"FAULT  {hosts.addresses[2]}: " in late.stderr
+        assert f"FAULT  {hosts.addresses[2]}: " in late.stdout
         committed = max(it.get("committed", 0) for it in hosts.status()["members"])
 
         waiting = threads.submit(hosts.json, "status", "--wait")
@@ -313,7 +313,7 @@ def test_status_does_not_blame_the_others_for_a_replica_that_is_cut_off():
             "cause": "not_ready",
             "text": "it has no contact with the leader; the other replicas serve calls",
         }
-        until(lambda: "quorum lost" in cluster.replicas[cut_off].log())
+        until(lambda: "quorum lost" in cluster.replicas[cut_off].log)
         until(lambda: cluster.status()["health"]["faults"] == [expected])
 
 

@@ -13,7 +13,7 @@ from concoord.proxy import Counter
 @pytest.fixture
 def cluster(tmp_path):
     with Cluster(tmp_path, size=1) as cluster:
-        cluster.serve([0])
+        cluster.serve([0], "-o", "concoord.object.counter.Counter")
         yield cluster
 
 

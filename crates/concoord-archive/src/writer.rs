@@ -226,8 +226,12 @@ impl Writer {
                 || facts.time_ms.abs_diff(chain.last.time_ms) >= IDLE_MS;
             let is_long =
                 chain.room == 0 || now_ms.abs_diff(chain.start_ms) > self.keep_ms / CHAINS;
+            let is_replaced = chain.last.number > 0 && self.tracker.is_all_new();
             // An idle cluster ends its chain once, so that deleted data can be pruned.
-            if chain.owner != owner || is_long && (has_changed || chain.last.parent > 0) {
+            if chain.owner != owner
+                || is_replaced
+                || is_long && (has_changed || chain.last.parent > 0)
+            {
                 drop(head);
                 self.end_chain();
                 return self.write(store, key, now_ms, facts_of);

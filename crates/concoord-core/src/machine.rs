@@ -8,7 +8,7 @@
 //! ```text
 //! call ─▶ session ─ new ─▶ calls ─┬─▶ Objects       built-in and embedded: the call runs at once
 //!                            │    ├─▶ HostedSteps   the worker runs it, and reports to `done`
-//!                         Catalog └─▶ operations    watch_calls, queries, upgrade_steps
+//!                         Catalog └─▶ operations    watch_calls, queries, upgrade_steps, restores
 //! ```
 
 mod answer_hash;
@@ -35,6 +35,8 @@ pub(crate) mod quota_state;
 mod read_methods;
 mod recorder;
 pub(crate) mod records;
+mod restore_state;
+mod restores;
 pub mod saved_objects;
 pub(crate) mod session;
 pub(crate) mod state;
@@ -63,7 +65,7 @@ use concoord_protocol::retention::Erasure;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, ForkPoint, View};
 use concoord_protocol::worker::Salt;
-use concoord_store::Changes;
+use concoord_store::{Changes, Checkpoint};
 
 pub(crate) use self::answer_hash::AnswerHash;
 use self::applying::{Applying, RESULT_LIMIT};
@@ -80,6 +82,7 @@ use self::read_methods::ReadMethods;
 use self::recorder::Recorder;
 pub(crate) use self::records::TABLE;
 use self::records::{Loading, Saving};
+pub(crate) use self::restores::Switch;
 use self::session::Admission;
 pub(crate) use self::state::State;
 use crate::builtin;
@@ -175,6 +178,7 @@ impl Machine {
             Arc::make_mut(&mut state.catalog).code = code;
         }
         version1::fit_founded(state, self.objects.classes());
+        state.note_if_unused();
     }
 
     /// Sets the quotas of a new cluster.
@@ -227,6 +231,11 @@ impl Machine {
         (CapturedState { state, sessions, objects: Vec::new(), late: Vec::new() }, saving.changes)
     }
 
+    /// Returns the staged tables of a pending restore, with their records since the last checkpoint.
+    pub(crate) fn take_staged(&mut self) -> Checkpoint {
+        self.state.restores.take_staged()
+    }
+
     /// Returns the state for the first snapshot of a cluster that continues this backup, whose
     /// tables it keeps.
     pub(crate) fn rebase(&self, backup: &Snapshot) -> Bytes {
@@ -252,6 +261,7 @@ impl Machine {
             state.load(Loading(&table))?;
             self.objects.load(Loading(&table), &state.directory)?;
             table.finish()?;
+            state.restores.load_staged(view.tables());
         } else {
             self.objects.restore(std::mem::take(&mut captured.objects), &state.directory)?;
         }
@@ -272,7 +282,7 @@ impl Machine {
     pub(crate) fn set_times(&mut self, times: Times) {
         let state = &mut self.state;
         state.time_ms = state.time_ms.max(times.time_ms);
-        state.clock_ms = state.clock_ms.max(times.clock_ms);
+        state.clock_ms = state.clock_ms.max(state.restores.log_time_of(times.clock_ms));
     }
 
     /// Sets the salt of the entry that is about to be applied. Its timers already need the salt.
@@ -294,6 +304,10 @@ impl Machine {
         let at = &mut Applying { index, state, recorder, effects };
         if at.state.must_skip_revisions() {
             objects.skip_lost_revisions(at);
+        }
+        if !at.state.restores.unreleased.is_empty() {
+            let ended = std::mem::take(&mut at.state.restores.unreleased);
+            release_sessions(at, objects, steps, &ended);
         }
         objects.fire_due(at);
         if at.state.containment.due().is_some_and(|due| due <= at.state.clock_ms) {
@@ -319,7 +333,8 @@ impl Machine {
                 // client may have received the id of this session from that leader, so the id must
                 // be the same here.
                 let recovery_epoch = at.state.view.recovery_epoch_of(*term);
-                let opened = at.state.sessions.open(recovery_epoch, origin);
+                let epoch = recovery_epoch + at.state.restores.session_epochs;
+                let opened = at.state.sessions.open(epoch, origin);
                 at.emit(Effect::Opened(replica, connection, opened));
             }
             Command::Call(call) => calls::apply(at, objects, steps, call, None),
@@ -398,6 +413,9 @@ impl Machine {
         // A new member needs a snapshot in which it is one.
         let adds_member = matches!(&change, Change::Add(member) if !member.witness);
         self.state.view.apply(change);
+        if self.state.view.version > before {
+            self.state.note_if_unused();
+        }
         // A replica that joins now must not depend on a later entry for this: it may continue alone
         // before it applies one.
         if !version1::reuses_lost_steps(&self.state) {
@@ -558,6 +576,11 @@ impl Machine {
     /// Returns the log time at which the next timer fires.
     pub(crate) fn due(&self) -> Option<u64> {
         self.own_due().into_iter().chain(self.worker_due()).min()
+    }
+
+    /// Returns the same time as an entry would contain it.
+    pub(crate) fn due_in_entry_time(&self) -> Option<u64> {
+        Some(self.state.restores.entry_time_of(self.due()?))
     }
 
     /// Returns the log time at which the next timer outside the worker fires.
@@ -742,20 +765,37 @@ fn end_session(
     if !at.state.sessions.close(session) {
         return false;
     }
-    // End the calls first: otherwise a lock that the session releases might go to one of them.
-    for call in at.state.waits.of_session(session) {
-        objects.unpark(at, call);
-    }
-    let unwatched = at.state.watches.end_session(session);
-    for object in at.state.waits.take_held(session) {
-        objects.release_session(at, object, session);
-    }
-    for object in unwatched {
-        objects.delete_if_initial(at.state, object);
-    }
-    if at.state.upgrade.as_ref().is_some_and(|upgrade| upgrade.call.session == session) {
-        steps.abort_upgrade(at, UpgradeError::Cancelled);
-    }
-    steps.send_internal(at, HostedStep::EndSession(session));
+    release_sessions(at, objects, steps, &[session]);
     true
+}
+
+/// Releases what these closed sessions hold, and cancels their parked calls, upgrades and restores.
+fn release_sessions(
+    at: &mut Applying<'_>,
+    objects: &mut Objects,
+    steps: &mut HostedSteps,
+    sessions: &[SessionId],
+) {
+    // End the calls first: otherwise a lock that a session releases might go to one of them.
+    for session in sessions {
+        for call in at.state.waits.of_session(*session) {
+            objects.unpark(at, call);
+        }
+    }
+    for &session in sessions {
+        let unwatched = at.state.watches.end_session(session);
+        for object in at.state.waits.take_held(session) {
+            objects.release_session(at, object, session);
+        }
+        for object in unwatched {
+            objects.delete_if_initial(at.state, object);
+        }
+        if at.state.upgrade.as_ref().is_some_and(|upgrade| upgrade.call.session == session) {
+            steps.abort_upgrade(at, UpgradeError::Cancelled);
+        }
+        if at.state.restores.is_pending_for(session) {
+            at.state.restores.drop_pending();
+        }
+        steps.send_internal(at, HostedStep::EndSession(session));
+    }
 }

@@ -33,6 +33,7 @@
 //! - `idling`: it needs no ticks while its folder is idle;
 //! - `entries`: it applies the log;
 //! - `repairs`: it acts on what `Copies` decides;
+//! - `restoring`: it switches to a state that an operator has uploaded;
 //! - `status`: what the server asks.
 
 pub(crate) mod base;
@@ -47,6 +48,7 @@ mod peers;
 mod readiness;
 mod repairs;
 mod requests;
+mod restoring;
 mod snapshots;
 mod solo;
 mod space;
@@ -300,6 +302,7 @@ impl Replica {
             | Request::Retention
             | Request::Tokens
             | Request::Tables(_)
+            | Request::TryCode(_)
             | Request::Backup => {
                 self.requests.handle(connection, request, self.base.facts(), &mut self.actions);
             }
@@ -715,7 +718,8 @@ impl Replica {
         if !self.base.facts().is_serving_leader() {
             return None;
         }
-        let timer = self.base.machine.due().and_then(|it| self.base.clock.local_time_of(it));
+        let timer =
+            self.base.machine.due_in_entry_time().and_then(|it| self.base.clock.local_time_of(it));
         let proposal = self.requests.next_proposal().filter(|at| *at > self.base.now());
         timer.into_iter().chain(proposal).min()
     }
@@ -1213,6 +1217,7 @@ impl Replica {
         if let Some(digest) = digest {
             self.handle_store_digest(self.base.id(), at, digest);
         }
+        self.release_worker_if_stored();
     }
 
     /// The store of that member had this digest at a checkpoint.

@@ -88,10 +88,13 @@ pub enum Operation {
     /// Replaces the values at paths in a hosted object. `docs/internals/wire.md` has the arguments.
     /// It needs version 5.
     Edit,
+    /// Uploads one part of a state that replaces all objects and ends all sessions. The module
+    /// `format::upload` of the core has the arguments. It needs version 5.
+    RestoreAll,
 }
 
 impl Operation {
-    pub(crate) const ALL: [Self; 29] = [
+    pub(crate) const ALL: [Self; 30] = [
         Self::Create,
         Self::Remove,
         Self::Watch,
@@ -121,6 +124,7 @@ impl Operation {
         Self::ResetClock,
         Self::HasCascade,
         Self::Edit,
+        Self::RestoreAll,
     ];
 
     /// Returns the operation with this method name; `None` for a method of a class.
@@ -165,6 +169,7 @@ impl Operation {
             Self::ResetClock => "__concoordresetclock__",
             Self::HasCascade => "__concoordhascascade__",
             Self::Edit => "__concoordedit__",
+            Self::RestoreAll => "__concoordrestoreall__",
         }
     }
 
@@ -176,7 +181,7 @@ impl Operation {
             Version::V2
         } else if matches!(self, Self::ResetClock) {
             Version::V4
-        } else if matches!(self, Self::HasCascade | Self::Edit) {
+        } else if matches!(self, Self::HasCascade | Self::Edit | Self::RestoreAll) {
             Version::V5
         } else if self as u8 >= Self::Block as u8 {
             Version::V3
@@ -204,6 +209,23 @@ impl Operation {
                 | Self::Erase
                 | Self::Restore
                 | Self::ResetClock
+                | Self::Edit
+                | Self::RestoreAll
+        )
+    }
+
+    /// Returns whether the operation may change the data of users, and not only settings or watches.
+    #[must_use]
+    pub const fn may_change_data(self) -> bool {
+        matches!(
+            self,
+            Self::Create
+                | Self::Remove
+                | Self::Transaction
+                | Self::RetryTimers
+                | Self::DeleteTimers
+                | Self::Erase
+                | Self::Restore
                 | Self::Edit
         )
     }
@@ -266,7 +288,7 @@ impl Operation {
             }
             Self::Revoke => Access::Revoke,
             Self::ResetClock => Access::Clock,
-            Self::GetCode | Self::Upgrade | Self::Restore => Access::Code,
+            Self::GetCode | Self::Upgrade | Self::Restore | Self::RestoreAll => Access::Code,
             Self::SetQuotas => Access::Quotas,
             Self::Transaction => Access::Inner,
         }

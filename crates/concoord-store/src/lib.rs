@@ -42,5 +42,7 @@ pub use self::overlay::{Overlay, Replaced, Skipped, Source};
 pub use self::reader::{Reader, View, WholeTable};
 pub use self::store::{Head, Store, Summaries};
 pub use self::stream::{Export, Import, ImportBatch, ImportError, Sections};
-pub use self::table::{Follower, LARGE_VALUE_BYTES, Summary, Table, Tables};
+pub use self::table::{
+    Follower, LARGE_VALUE_BYTES, Summary, Table, Tables, is_staged, staged_name, unstaged_name,
+};
 pub use self::tracker::Tracker;

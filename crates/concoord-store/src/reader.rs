@@ -114,7 +114,8 @@ impl Reader {
         self.records(table, prefix).map(|read| read.map(|(key, record)| (key, record.value)))
     }
 
-    pub(crate) fn records<'a>(
+    /// Like [`Reader::values`], with the whole records.
+    pub fn records<'a>(
         &'a self,
         table: &'a Table,
         prefix: &'a [u8],

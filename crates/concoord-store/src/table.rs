@@ -13,8 +13,31 @@ use crate::backend::{Record, StoreError, TableId};
 /// See [`Summary::large_bytes`].
 pub const LARGE_VALUE_BYTES: usize = 896 << 10;
 
+/// How the name of a [staged](is_staged) table begins.
+const STAGED: &str = "staged ";
+
 /// Tables by their names.
 pub type Tables = BTreeMap<String, Table>;
+
+/// Whether the table with that name is *staged*: it collects the records that are going to replace
+/// another table. Unlike a draft, a staged table is part of the head, and so survives a crash. It is no
+/// data of users yet, so backups and quotas ignore it.
+#[must_use]
+pub fn is_staged(name: &str) -> bool {
+    name.starts_with(STAGED)
+}
+
+/// Returns the name of the staged table that is going to replace the table with that name.
+#[must_use]
+pub fn staged_name(name: &str) -> String {
+    format!("{STAGED}{name}")
+}
+
+/// Returns the name of the table that the staged table with that name is going to replace.
+#[must_use]
+pub fn unstaged_name(name: &str) -> &str {
+    name.strip_prefix(STAGED).unwrap_or(name)
+}
 
 /// A handle of a table. A new one stands for an empty table, and belongs to the first store that
 /// writes to it.

@@ -9,7 +9,7 @@ use crate::backend::StoreError;
 use crate::changes::Versioned;
 use crate::reader::View;
 use crate::store::{Head, Store, Summaries};
-use crate::table::{Follower, Summary, TableState, Writes};
+use crate::table::{Follower, Summary, TableState, Writes, is_staged};
 
 /// If more than this many keys of a table have changed, the tracker forgets them, and treats the
 /// whole table as new. This limits the tracker's memory.
@@ -50,17 +50,17 @@ impl Tracked {
 }
 
 impl Tracker {
-    /// Returns the head. The other methods refer to it from now on.
+    /// Returns the head without its staged tables. The other methods refer to it from now on.
     ///
     /// # Errors
     /// If the store can't be read.
     pub fn head(&mut self, store: &Store) -> Result<Option<Head>, StoreError> {
         let mut written = Vec::new();
-        let head = store.head_and(|tables| {
+        let mut head = store.head_and(|tables| {
             self.0.retain(|name, it| {
                 tables.get(name).is_some_and(|table| Arc::as_ptr(&table.0) == it.table.as_ptr())
             });
-            for (name, table) in tables {
+            for (name, table) in tables.iter().filter(|(name, _)| !is_staged(name)) {
                 let new = || Tracked {
                     table: Arc::downgrade(&table.0),
                     follower: table.follow(),
@@ -75,6 +75,9 @@ impl Tracker {
         });
         for (tracked, writes) in self.0.values_mut().zip(written) {
             tracked.add(writes);
+        }
+        if let Ok(Some(head)) = &mut head {
+            head.view.retain(|name| !is_staged(name));
         }
         head
     }
@@ -99,6 +102,12 @@ impl Tracker {
     /// Returns the names of the new tables. They replace earlier ones with these names.
     pub fn new_tables(&self) -> impl Iterator<Item = &String> {
         self.0.iter().filter(|(_, it)| it.changed.is_none()).map(|(name, _)| name)
+    }
+
+    /// Whether all tables are new, as they are after a restore.
+    #[must_use]
+    pub fn is_all_new(&self) -> bool {
+        self.0.values().all(|it| it.changed.is_none())
     }
 
     /// Whether a table is new, or a record was written.

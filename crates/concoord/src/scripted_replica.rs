@@ -195,6 +195,7 @@ impl ClientConnection {
                 | Request::CancelEvents(_)
                 | Request::Keys(_)
                 | Request::Tables(_)
+                | Request::TryCode(_)
                 | Request::Backup => {
                     panic!("not part of this script")
                 }

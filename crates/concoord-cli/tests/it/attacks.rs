@@ -13,7 +13,9 @@ use concoord_auth::tls::server_config;
 use concoord_auth::{Channel, ClusterKey, Identity, KeyRing, Token};
 use concoord_core::builtin::{lock, map};
 use concoord_core::peer::PeerMessage;
-use concoord_protocol::call::{Call, CallId, Guard, ObjectName, Outcome, Refusal, SessionPassword};
+use concoord_protocol::call::{
+    Call, CallId, Guard, ObjectName, Outcome, Refusal, SessionId, SessionPassword,
+};
 use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::limits::{ARGUMENT_BYTES_MAX, CONNECTIONS_MAX};
 use concoord_protocol::message::{
@@ -161,6 +163,17 @@ fn session_is_resumed_only_with_its_password_and_its_client_name() {
         let welcome = Client::dial(second.address, &token(identity)).greet_with(&hello);
         assert_eq!(matches!(welcome, Welcome::Client { .. }), is_accepted, "{welcome:?}");
     }
+}
+
+/// A replica that lags behind a restore lacks the secret for the passwords of later sessions.
+#[test]
+fn session_of_a_later_epoch_is_sent_to_another_replica() {
+    let replica = Host::new().start(&[]);
+    let present = Client::open(replica.address).session;
+    let session = Some((view(&replica).cluster, SessionId(present.0 + (1 << 32))));
+    let hello = Hello::Client(ClientHello { session, ..ClientHello::default() });
+    let welcome = Client::dial(replica.address, &token("client web")).greet_with(&hello);
+    assert!(matches!(welcome, Welcome::NotYet(_)), "{welcome:?}");
 }
 
 #[test]

@@ -26,8 +26,8 @@ use super::objects::Objects;
 use super::session::Admission;
 use super::state::State;
 use super::{
-    argument_order, blocking, edits, guards, queries, quota_rules, transactions, upgrade_steps,
-    watch_calls,
+    argument_order, blocking, edits, guards, queries, quota_rules, restores, transactions,
+    upgrade_steps, watch_calls,
 };
 use crate::old_versions::machine as version1;
 
@@ -78,7 +78,11 @@ fn run(
     lack: Option<Lack>,
 ) {
     let catalog = Arc::clone(&at.state.catalog);
-    if operation_of(at.state, &call) == Some(Operation::Transaction) {
+    let operation = operation_of(at.state, &call);
+    if operation.is_none_or(Operation::may_change_data) {
+        at.state.restores.is_unused = false;
+    }
+    if operation == Some(Operation::Transaction) {
         return run_transaction(at, objects, steps, &catalog, &call, lack);
     }
     let target = match admit(at.state, &catalog, objects, &call) {
@@ -142,6 +146,7 @@ fn operate(
         (Operation::Watch, Some(class)) => {
             return watch(at, objects, class, &call, &arguments);
         }
+        (Operation::RestoreAll, _) => return restores::apply(at, call.id(), &arguments),
         (Operation::Upgrade, _) => {
             return upgrade_steps::begin(at, steps, objects.classes(), &call, &arguments);
         }

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::directory::{EncodedObjects, ObjectId};
 use super::hosted_steps::StepResult;
+use super::restore_state::Restores;
 use super::state::State;
 use crate::error::RestoreError;
 use crate::format::durable::{Snapshot, SnapshotSummary};
@@ -83,6 +84,8 @@ impl Snapshot {
         let state = &mut captured.state;
         state.revocations = former.revocations;
         state.view.recovery_epoch = state.view.recovery_epoch.max(former.view.recovery_epoch);
+        let session_epochs = &mut state.restores.session_epochs;
+        *session_epochs = former.restores.session_epochs.max(*session_epochs);
         // The first fencing token after a restore follows from these two times.
         state.time_ms = state.time_ms.max(former.time_ms);
         state.rewound_ms = state.rewound_ms.max(former.rewound_ms);
@@ -123,6 +126,7 @@ struct Version5 {
     salt: Option<Salt>,
     /// The salt of the pending upgrade. A new leader may have replaced `salt` since the upgrade began.
     upgrade_salt: Option<Salt>,
+    restores: Restores,
 }
 
 impl CapturedState {
@@ -147,10 +151,11 @@ impl CapturedState {
             decode(encoded)?
         };
         let Version4 { rewound_ms, counted_reads } = version4;
-        let Version5 { salt, upgrade_salt } = version5;
+        let Version5 { salt, upgrade_salt, restores } = version5;
         let (state, sessions, late, containment, disks, previous_code, options, erasures, age) =
             version3;
-        let mut state = State { containment, previous_code, erasures, rewound_ms, salt, ..state };
+        let mut state =
+            State { containment, previous_code, erasures, rewound_ms, salt, restores, ..state };
         state.containment.counted_reads = counted_reads;
         if let Some(upgrade) = &mut state.upgrade {
             upgrade.migration.rewound_ms = rewound_ms;
@@ -188,7 +193,8 @@ impl CapturedState {
                 return encode(&(version3, version4), objects);
             }
             let upgrade_salt = upgrade.as_ref().and_then(|it| it.migration.salt);
-            let version5 = Version5 { salt: state.salt, upgrade_salt };
+            let restores = state.restores.without_records();
+            let version5 = Version5 { salt: state.salt, upgrade_salt, restores };
             return encode(&(version3, version4, version5), objects);
         }
         if state.has_store() {

@@ -121,6 +121,14 @@ impl Events {
         self.rules.start = self.rules.start.max(position);
     }
 
+    /// Drops all events, and continues with these `rules` after `position`. Each reader of an earlier
+    /// position gets an error, since that position may belong to another state.
+    pub(super) fn begin_anew(&mut self, rules: Rules, position: u64) {
+        self.rules = Rules { start: position, ..rules };
+        self.hosted.drop_all_until(position);
+        self.built_in.drop_all_until(position);
+    }
+
     /// Returns the position to which they have last skipped.
     pub(super) const fn start(&self) -> u64 {
         self.rules.start

@@ -151,7 +151,7 @@ impl Objects {
         Ok(())
     }
 
-    fn replace(&mut self, instances: Instances) {
+    pub(super) fn replace(&mut self, instances: Instances) {
         self.items = instances.values().map(|object| object.items()).sum();
         self.instances = instances;
     }

@@ -33,6 +33,11 @@ impl Quotas {
         self.limits.get_or_insert(limits);
     }
 
+    /// Returns these quotas for other data, which the state has from the entry at that index on.
+    pub(super) const fn unmeasured_since(self, index: u64) -> Self {
+        Self { above: None, measured_at: index, ..self }
+    }
+
     /// Records the usage at a checkpoint, unless a later one was reported.
     pub(super) fn report(&mut self, checkpoint: u64, usage: PerQuota) {
         if checkpoint >= self.measured_at {

@@ -74,6 +74,10 @@ impl Recorder {
     /// Continues after a snapshot of the entry at `index`.
     pub(super) fn restart(&mut self, state: &State, index: u64) {
         self.parked.clear();
+        // The source of a restore may use the same ids for the sessions of other clients.
+        if !state.restores.unreleased.is_empty() {
+            self.ended = EndedSessions::default();
+        }
         self.leave_gap(state, index);
         self.erase(state, index, None);
     }

@@ -7,10 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::tracked::Tracked;
 use crate::error::RestoreError;
-
-/// The name of the state machine's own table. The table names of hosted classes contain a dot, so they
-/// can't collide with this name.
-pub(crate) const TABLE: &str = "machine";
+pub(crate) use crate::format::upload::TABLE;
 
 /// The kinds of records.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,6 +37,8 @@ pub(crate) enum Kind {
     ClassPosition = b'P',
     ClassNumbering = b'N',
     ClassDropped = b'G',
+    /// A piece of a batch that an operator is uploading.
+    Piece = b'u',
 }
 
 impl Kind {

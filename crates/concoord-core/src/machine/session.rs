@@ -220,6 +220,23 @@ impl Sessions {
         true
     }
 
+    /// Ends all sessions of a state that replaces the state with the `old` sessions. Returns the epoch
+    /// for [`Sessions::open`] from now on. It is greater than `old_epoch`, and than the epoch in any id
+    /// of both states.
+    pub(super) fn close_all(&mut self, old: &Self, old_epoch: u64) -> u64 {
+        self.open.extract(.., |_| true);
+        self.counts.clear();
+        let last_epoch = self.opened.max(old.opened) >> RECOVERY_EPOCH_SHIFT;
+        let epoch = last_epoch.max(old_epoch) + 1;
+        self.opened = epoch << RECOVERY_EPOCH_SHIFT;
+        epoch
+    }
+
+    /// Whether that id has a later epoch than all ids so far.
+    pub(crate) const fn is_of_later_epoch(&self, id: SessionId) -> bool {
+        id.0 >> RECOVERY_EPOCH_SHIFT > self.opened >> RECOVERY_EPOCH_SHIFT
+    }
+
     pub(crate) fn contains(&self, id: SessionId) -> bool {
         self.open.contains_key(&id)
     }

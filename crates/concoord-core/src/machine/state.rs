@@ -22,6 +22,7 @@ use super::idempotency::IdempotencyKeys;
 use super::pending_upgrade::PendingUpgrade;
 use super::quota_state::Quotas;
 use super::records::{Loading, Saving};
+use super::restore_state::Restores;
 use super::waits::{Since, Waits};
 use super::watches::Watches;
 use crate::error::RestoreError;
@@ -88,6 +89,8 @@ pub(crate) struct State {
     /// The last salt in the log. Versions from 5 on encode this.
     #[serde(skip)]
     pub(crate) salt: Option<Salt>,
+    #[serde(skip)]
+    pub(crate) restores: Restores,
 }
 
 impl State {
@@ -233,6 +236,14 @@ impl State {
         self.view.version >= Version::V5
     }
 
+    /// Records that no client has written to the cluster, if no client has ever connected. Call it when
+    /// the cluster is founded, and when its version is raised: older versions can't record that.
+    pub(super) fn note_if_unused(&mut self) {
+        if self.view.version >= Version::V5 && self.sessions.opened() == 0 {
+            self.restores.is_unused = true;
+        }
+    }
+
     /// Whether the cluster version keeps a call from overtaking its predecessor.
     pub(crate) fn keeps_order_of_batches(&self) -> bool {
         self.view.version >= Version::V5
@@ -297,6 +308,7 @@ impl State {
             events: self.events.without_records(),
             containment: self.containment.clone(),
             previous_code: self.previous_code.clone(),
+            restores: self.restores.without_records(),
             ..*self
         }
     }
@@ -309,6 +321,7 @@ impl State {
         self.watches.save(to);
         self.idempotency_keys.save(to);
         self.events.save(to);
+        self.restores.save(to);
     }
 
     /// Completes a state [without records](State::without_records).
@@ -318,6 +331,7 @@ impl State {
         self.waits = Waits::load(from)?;
         self.watches = Watches::load(from)?;
         self.idempotency_keys = IdempotencyKeys::load(from)?;
+        self.restores.load(from)?;
         self.events.load(from)
     }
 }

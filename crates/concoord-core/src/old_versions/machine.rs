@@ -23,6 +23,11 @@ use crate::machine::applying::{RESULT_LIMIT, outcome_of};
 use crate::machine::directory::ObjectId;
 use crate::machine::state::State;
 
+/// Whether that state can be the source of a restore. A state of version 1 has no records to upload.
+pub(crate) fn can_be_uploaded(state: &State) -> bool {
+    state.has_store()
+}
+
 impl State {
     /// Whether the cluster has left version 1.
     pub(crate) fn has_store(&self) -> bool {

@@ -9,6 +9,7 @@ use concoord_protocol::unit::Block;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, ReplicaId};
 use concoord_protocol::worker::Salt;
+use concoord_store::is_staged;
 use tracing::Level;
 
 use super::Replica;
@@ -87,6 +88,10 @@ impl Replica {
             machine.apply(index, command, &mut |effect| effects.handle(effect))?;
         }
         effects.pass_calls();
+        if let Some(switch) = machine.end_entry(&mut |effect| effects.handle(effect)) {
+            self.follow_switch(switch);
+            return Ok(());
+        }
         let checkpoint = effects.checkpoint;
         let has_steps = self.base.machine.steps().last_step() != step_before;
         let kind = if has_changes || has_steps { EntryKind::Write } else { EntryKind::TimeOnly };
@@ -190,6 +195,8 @@ impl Replica {
         }
         let old = Arc::clone(base.machine.catalog());
         base.machine.restore(snapshot)?;
+        // The requests below cancel those that have waited for the store.
+        actions.release_worker();
         let Catalog { code, default_class, .. } = &**base.machine.catalog();
         if *code != old.code || !code.is_empty() && *default_class != old.default_class {
             actions.push(CodeAction::Load(Arc::clone(code), default_class.clone()).into());
@@ -200,7 +207,7 @@ impl Replica {
             Content::Dump(dump) => Some(WorkerAction::Restore(dump.clone())),
             Content::Tables(view) => {
                 let mut tables = view.tables().clone();
-                tables.remove(TABLE);
+                tables.retain(|name, _| name != TABLE && !is_staged(name));
                 Some(WorkerAction::Open(tables))
             }
         };

@@ -29,7 +29,8 @@ impl Replica {
         // More than an election timeout between two turns counts as a pause of the process. So a sleep
         // must be shorter. Periodic work, such as the expiry of sessions, then also runs often enough.
         let latest = now + config.election_timeout / 2;
-        let timer = self.base.machine.due().map(|due| self.base.clock.local_time_of(due));
+        let timer =
+            self.base.machine.due_in_entry_time().map(|due| self.base.clock.local_time_of(due));
         let timer = timer.map(|at| at.unwrap_or(now));
         let deadlines = [timer, self.snapshots.folder_due_at(), self.requests.next_reader_end()];
         let until = deadlines.into_iter().flatten().fold(latest, Duration::min);

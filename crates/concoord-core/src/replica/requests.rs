@@ -233,6 +233,7 @@ impl Requests {
             | Request::Differences
             | Request::Host
             | Request::Tokens
+            | Request::TryCode(_)
             | Request::Retention
             | Request::Quotas
             | Request::History

@@ -43,7 +43,7 @@ use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{Answer, SnapshotMetadata, TOO_MANY_BACKUPS};
 use concoord_protocol::quota::{DiskStatus, QuotaStatus};
 use concoord_protocol::view::{Change, Member, ReplicaId, View};
-use concoord_store::{Checkpoint, Summaries};
+use concoord_store::{Checkpoint, Summaries, is_staged};
 use tracing::Level;
 
 use self::checkpoints::Checkpoints;
@@ -60,7 +60,7 @@ use crate::error::RestoreError;
 use crate::format::durable::{Content, Persist, Record, Snapshot};
 use crate::format::entry::Command;
 use crate::format::wal::BLOCK;
-use crate::machine::{Machine, StepResult};
+use crate::machine::{Machine, StepResult, Switch};
 use crate::old_versions::snapshots::{self as version1, Dump};
 use crate::raft::{Audience, SnapshotPosition};
 use crate::reconcile::{PartialCheckpoint, WrittenKeys};
@@ -197,9 +197,27 @@ impl Snapshots {
         if let Content::Tables(view) = &snapshot.content {
             self.summaries = view.summaries();
         }
-        (self.preferred_index, self.required_index, self.failure) = (0, 0, None);
-        (self.crashed_indexes, self.ended_index, self.crashed) = (BTreeSet::new(), 0, None);
+        (self.preferred_index, self.required_index) = (0, 0);
+        self.forget_failures();
         self.keep_log(parts);
+    }
+
+    /// The state machine has switched to a state that an operator has uploaded.
+    pub(crate) fn switched(&mut self, switch: Switch, parts: &mut Capturing<'_>) {
+        self.dump = None;
+        self.preferred_index = switch.checkpoint.index;
+        self.meter.note_checkpoint(switch.checkpoint.index, parts.machine);
+        self.checkpoints.switch(switch, parts.machine.state().answers);
+        self.forget_failures();
+        self.keep_log(parts);
+    }
+
+    /// Forgets the checkpoints that have failed for a state which was replaced.
+    fn forget_failures(&mut self) {
+        self.failure = None;
+        self.crashed_indexes.clear();
+        self.ended_index = 0;
+        self.crashed = None;
     }
 
     /// A witness continues from that membership-only snapshot, from the leader or from the disk.
@@ -696,6 +714,8 @@ impl Snapshots {
             recovery_epoch: view.recovery_epoch,
             written_ms: parts.clock.wall_ms(),
         };
+        let mut snapshot = snapshot.clone();
+        snapshot.content.retain_tables(|name| !is_staged(name));
         let ready = self.backups.extract_if(.., |backup| backup.index <= snapshot.index);
         for (at, Backup { connection, .. }) in ready.enumerate() {
             let action = if at < BACKUPS_MAX {

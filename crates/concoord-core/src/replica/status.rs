@@ -146,6 +146,18 @@ impl Replica {
         self.base.machine.state().revocations.get(client_name).copied()
     }
 
+    /// Whether a restore of the running cluster has ended that session, or the session had ended before.
+    #[must_use]
+    pub fn predates_restore(&self, session: SessionId) -> bool {
+        session < self.base.machine.state().restores.first_session
+    }
+
+    /// Whether that session may have begun after a restore that this replica has not applied yet.
+    #[must_use]
+    pub const fn may_follow_restore(&self, session: SessionId) -> bool {
+        self.base.machine.state().sessions.is_of_later_epoch(session)
+    }
+
     /// Returns the cluster's [`session_secret`](super::Config::session_secret); `None` if this replica
     /// does not have the state of the cluster: it is joining, or it is a witness.
     #[must_use]

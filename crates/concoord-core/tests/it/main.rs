@@ -27,6 +27,7 @@ mod planted;
 mod regressions;
 mod released_messages;
 mod repairs;
+mod restore_faults;
 mod sessions;
 mod sim;
 mod slow_hosts;

@@ -15,6 +15,7 @@ const LAYERS: &[&str] = &[
     "format::durable",
     "format::wal",
     "format::snapshot_file",
+    "format::upload",
     "format",
     "raft",
     "reconcile",
@@ -222,7 +223,8 @@ fn components_change_the_machine_only_to_number_requests_and_to_take_changes() {
     let dense = machine.split_whitespace().collect::<String>();
     let mut changing: Vec<_> =
         dense.split("(&mutself").map(|it| it.rsplit("fn").next().unwrap()).collect();
-    changing.retain(|name| !["next_number", "hosted_read", "checkpoint"].contains(name));
+    changing
+        .retain(|name| !["next_number", "hosted_read", "checkpoint", "take_staged"].contains(name));
     assert!(changing.contains(&"replace_view"));
     for (path, code) in sources.iter().filter(|(path, _)| COMPONENTS.contains(&module(path))) {
         let code = code.split_whitespace().collect::<String>();

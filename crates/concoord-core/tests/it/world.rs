@@ -26,6 +26,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use concoord_core::error::FatalError;
+use concoord_core::format::durable::Snapshot;
 use concoord_core::peer::PeerMessage;
 use concoord_core::replica::{Action, Event, Replica, StopReason};
 use concoord_protocol::address::Address;
@@ -246,6 +247,8 @@ pub(crate) struct World {
     answers: Vec<(u64, Answer)>,
     /// The connections that wait for a backup, each with the length of the list that clients had seen.
     backups: BTreeMap<ConnectionId, usize>,
+    /// A copy of the last backup that any replica has sent.
+    last_backup: Option<Snapshot>,
     /// Log messages, with the node that logged them.
     pub(crate) notes: Vec<(usize, tracing::Level, String)>,
     /// How long a snapshot takes on its own connection; 0: as long as any message.
@@ -328,6 +331,7 @@ impl World {
             cut_links_refuse: false,
             answers: Vec::new(),
             backups: BTreeMap::new(),
+            last_backup: None,
             notes: Vec::new(),
         }
     }

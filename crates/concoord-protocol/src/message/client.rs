@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::activity::Activity;
 use crate::address::Address;
 use crate::call::{Call, CallId, Outcome, Refusal, SessionId, SessionPassword};
+use crate::code::Code;
 use crate::difference::Difference;
 use crate::history_query::HistoryStatus;
 use crate::host::HostReport;
@@ -95,6 +96,9 @@ pub enum Request {
     Tables(String),
     /// Return the tokens that end soon or are refused. [`Answer::Tokens`] follows. It needs version 5.
     Tokens,
+    /// Check that a worker on this host can load this code. The server handles this itself, and
+    /// changes nothing. [`Answer::Admin`] follows. It needs version 5.
+    TryCode(Box<Code>),
 }
 
 /// A step of a key rotation. Each step may be repeated.

@@ -102,7 +102,10 @@ impl Authorizer {
     ) -> Result<(), Denial> {
         // A witness can't check the password. Its welcome sends the client to the leader.
         let Some(passwords) = self.passwords() else { return Ok(()) };
-        if !passwords.is_valid(&password.0, session.0, &self.identity) {
+        // A restore draws a new secret. The client of an earlier session can only learn that it has ended.
+        if !self.replica.predates_restore(session)
+            && !passwords.is_valid(&password.0, session.0, &self.identity)
+        {
             return Err(Denial::ForeignSession(session));
         }
         self.sessions.borrow_mut().push(session);
@@ -141,9 +144,11 @@ impl Authorizer {
             Request::KeepAlive(session)
             | Request::Acknowledge { session, .. }
             | Request::Close(session) => self.check_session(*session),
-            Request::Admin(_) | Request::Backup | Request::Tables(_) | Request::Keys(_) => {
-                self.check_operator()
-            }
+            Request::Admin(_)
+            | Request::Backup
+            | Request::Tables(_)
+            | Request::Keys(_)
+            | Request::TryCode(_) => self.check_operator(),
         }
     }
 

@@ -80,8 +80,8 @@ pub(crate) fn report_difference(local: &Code, packages: Option<PackageRule>, rep
     // No host has that file.
     differing.retain(|name| *name != FORMER_NAMES);
     if local.classes() != cluster.classes() {
-        // The cluster's further classes have files and packages that this host has not imported.
-        differing.retain(|name| fingerprint.get(name).is_some());
+        // Other classes have other files and packages, so compare only what both sides have.
+        differing.retain(|name| fingerprint.get(name).and(cluster.fingerprint.get(name)).is_some());
     }
     let mut unknown = Vec::new();
     for name in local.classes() {

@@ -11,9 +11,11 @@ use std::rc::Rc;
 
 use concoord_auth::{Identity, Right};
 use concoord_core::format::durable::Snapshot;
+use concoord_core::format::upload::Part;
 use concoord_core::replica::Event;
 use concoord_protocol::activity::Activity;
 use concoord_protocol::call::{Access, Call, ConnectionId, Lack, Outcome, Refusal};
+use concoord_protocol::code::Code;
 use concoord_protocol::events::{chosen_keep_ms, chosen_limit};
 use concoord_protocol::history_query::Query;
 use concoord_protocol::host::HostFault;
@@ -33,8 +35,10 @@ use concoord_protocol::version::Version;
 
 use crate::access::{AuditLog, Authenticator, Authorizer, Filtered, Source};
 use crate::history::HistoryReaders;
+use crate::hosting::worker::Worker;
 use crate::net::backup_sender;
 use crate::net::connection::{Connection, FrameBudget, Outbox, ReadError, Reader};
+use crate::node::config::WorkerSpec;
 use crate::node::dns_publishers::DnsPublishers;
 use crate::node::inbox::Inbox;
 use crate::node::replica_handle::ReplicaHandle;
@@ -61,6 +65,8 @@ pub(crate) struct Clients {
     replica: ReplicaHandle,
     inbox: Inbox,
     history: Rc<HistoryReaders>,
+    /// How this host starts a worker.
+    worker: WorkerSpec,
     dns: Rc<DnsPublishers>,
     authenticator: Rc<Authenticator>,
     audit: Rc<AuditLog>,
@@ -71,7 +77,7 @@ pub(crate) struct Clients {
     /// By client name. All operators share one entry.
     usage: RefCell<HashMap<Option<String>, Rc<Usage>>>,
     outbox: Outbox,
-    /// Backups that are being sent, queries of the history, and changes of the key file.
+    /// Backups that are being sent, queries of the history, changes of the key file, and trials of code.
     tasks: RefCell<Vec<Task>>,
 }
 
@@ -117,7 +123,7 @@ impl Clients {
     pub(crate) fn new(
         first_id: u64,
         (replica, inbox): (ReplicaHandle, Inbox),
-        history: HistoryReaders,
+        (history, worker): (HistoryReaders, WorkerSpec),
         dns: Rc<DnsPublishers>,
         authenticator: Rc<Authenticator>,
         audit: Rc<AuditLog>,
@@ -127,6 +133,7 @@ impl Clients {
             replica,
             inbox,
             history: Rc::new(history),
+            worker,
             dns,
             authenticator,
             audit,
@@ -239,6 +246,11 @@ impl Clients {
         if let Some((_, session)) = hello.session.filter(|(theirs, _)| theirs == cluster)
             && let Err(denial) = authorizer.resume_session(session, hello.password)
         {
+            // A restore draws a new secret for the passwords. A refusal could make the client give up
+            // its valid session.
+            if self.replica.may_follow_restore(session) {
+                return (Welcome::NotYet("this replica has not come to that session".into()), None);
+            }
             self.audit.refusal("connection_refused", Some(identity), source, &denial.to_string());
             return (Welcome::Refused(denial.to_string()), None);
         }
@@ -268,6 +280,11 @@ impl Clients {
         match &request {
             Request::Keys(change) => {
                 self.change_keys(Rc::clone(client), change.clone());
+                return Ok(());
+            }
+            Request::TryCode(code) => {
+                self.audit.request("code", identity, *source, "trial before a restore");
+                self.try_code(Rc::clone(client), Code::clone(code));
                 return Ok(());
             }
             Request::Retention => {
@@ -427,6 +444,12 @@ impl Clients {
                     &format!("{:.1100}", call.object.to_string()),
                 );
             }
+            Access::Code if call.method == Operation::RestoreAll.method() => {
+                let arguments = Arguments::decode(&call.arguments).unwrap_or_default();
+                if let Some(Part::Begin { .. }) = Part::from_arguments(&arguments) {
+                    self.audit.request("restore", identity, source, "all data");
+                }
+            }
             // A program may edit millions of objects. The history lists each of these edits.
             Access::Edit if client.has_edited.replace(true) => {}
             Access::Edit => {
@@ -462,6 +485,19 @@ impl Clients {
             let (Ok(text) | Err(text)) = &result;
             audit.request("key_change", client.authorizer.identity(), client.source, text);
             let response = result.map_or_else(AdminResponse::Refused, AdminResponse::Done);
+            client.connection.send(&Answer::Admin(response));
+        });
+    }
+
+    /// Starts a worker with that code, ends it again, and tells the operator whether it has loaded.
+    fn try_code(&self, client: Rc<ConnectedClient>, code: Code) {
+        let spec = self.worker.clone();
+        self.spawn(async move {
+            let started = Worker::from_stored_code(spec, code.into(), "", Inbox::default()).await;
+            let response = match started {
+                Ok(_) => AdminResponse::Done("the code loads".into()),
+                Err(error) => AdminResponse::Refused(error.to_string()),
+            };
             client.connection.send(&Answer::Admin(response));
         });
     }

@@ -11,7 +11,7 @@ use crate::net::clients::Clients;
 use crate::net::dialer::Dialer;
 use crate::net::listener::{Acceptor, Listener};
 use crate::net::peers::Peers;
-use crate::node::config::ReplicaConfig;
+use crate::node::config::{ReplicaConfig, WorkerSpec};
 use crate::node::dns_publishers::DnsPublishers;
 use crate::node::inbox::Inbox;
 use crate::node::local_replica::FrontEnd;
@@ -28,6 +28,7 @@ pub(crate) struct Endpoint {
     pub(crate) audit: Rc<AuditLog>,
     pub(crate) dns: Rc<DnsPublishers>,
     pub(crate) front_end: Option<Rc<FrontEnd>>,
+    worker: WorkerSpec,
 }
 
 impl Endpoint {
@@ -47,6 +48,7 @@ impl Endpoint {
         let front_end = config.front_end.take().map(FrontEnd::new);
         Ok(Self {
             listener: listener.into(),
+            worker: config.object.worker.clone(),
             keys,
             audit,
             dns: Rc::new(DnsPublishers::start(config)?),
@@ -63,14 +65,14 @@ impl Endpoint {
         store: &SharedStore,
         history: HistoryReaders,
     ) -> io::Result<(Rc<Clients>, Peers, Vec<Task>)> {
-        let Self { listener, keys, audit, dns, front_end } = self;
+        let Self { listener, keys, audit, dns, front_end, worker } = self;
         let authenticator =
             Rc::new(Authenticator::new(keys.clone(), audit.clone(), replica.clone()));
         let first_id = getrandom::u64().map_err(io::Error::other)? >> 1;
         let clients = Rc::new(Clients::new(
             first_id,
             (replica.clone(), inbox.clone()),
-            history,
+            (history, worker.clone()),
             dns.clone(),
             authenticator.clone(),
             audit.clone(),

@@ -158,6 +158,14 @@ impl ReplicaHandle {
         self.replica.borrow().revoked_at(client_name).map(timestamp)
     }
 
+    pub(crate) fn predates_restore(&self, session: SessionId) -> bool {
+        self.replica.borrow().predates_restore(session)
+    }
+
+    pub(crate) fn may_follow_restore(&self, session: SessionId) -> bool {
+        self.replica.borrow().may_follow_restore(session)
+    }
+
     pub(crate) fn session_secret(&self) -> Option<[u8; 32]> {
         self.replica.borrow().session_secret()
     }

@@ -69,7 +69,10 @@ impl fmt::Debug for BackupTables {
 
 impl BackupTables {
     /// Writes the tables into drafts of a store.
-    pub(crate) fn import(mut self, store: Store) -> Result<View, SnapshotError> {
+    ///
+    /// # Errors
+    /// If the file can't be read again, or the store can't take the records.
+    pub fn import(mut self, store: Store) -> Result<View, SnapshotError> {
         self.file.rewind()?;
         let mut reader = BufReader::with_capacity(BUFFER_BYTES, self.file.take(self.bytes));
         let (mut import, mut hash) = (Import::new(store), Context::new(&SHA256));

@@ -16,6 +16,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The data folder of this process.
 static WATCHED: OnceLock<WatchedFolder> = OnceLock::new();
+
+static IS_STOPPED: AtomicBool = AtomicBool::new(false);
 
 /// Reports a reason, and exits at once. A last checkpoint would go to the folder that has the path now.
 pub type EndProcess = fn(&str) -> !;
@@ -50,11 +53,16 @@ fn try_start(folder: &Path, end: EndProcess) -> io::Result<()> {
     thread::Builder::new().name("folder".into()).spawn(watch).map(drop)
 }
 
+/// Stops watching, because the replica has ended and the process continues.
+pub fn stop() {
+    IS_STOPPED.store(true, Ordering::SeqCst);
+}
+
 /// Ends the process if it watches a folder, and that folder was deleted or replaced.
 pub fn end_if_gone() {
     let Some(watched) = WATCHED.get() else { return };
     // Other errors, such as those of a failing disk, prove nothing.
-    if watched.is_gone().unwrap_or(false) {
+    if watched.is_gone().unwrap_or(false) && !IS_STOPPED.load(Ordering::SeqCst) {
         let folder = watched.folder.display();
         (watched.end)(&format!(
             "{folder} was deleted or replaced while it was open, so its replica ends"

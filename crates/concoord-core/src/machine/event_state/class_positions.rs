@@ -66,6 +66,14 @@ impl ClassPositions {
         Some(position)
     }
 
+    /// Forgets all events and counters. The next checkpoint deletes their records.
+    pub(super) fn clear(&mut self) {
+        self.positions.extract(.., |_| true);
+        self.counters.extract(.., |_| true);
+        self.dropped.extract(.., |_| true);
+        self.numbers.clear();
+    }
+
     /// Notes that the log has dropped an event of an object in this group.
     pub(super) fn mark_dropped(&mut self, class: &str, group: u16, position: u64) {
         let class = key(class);

@@ -35,6 +35,9 @@ const GROUPS: u64 = 4096;
 /// dropped before classes had marks.
 const UNMARKED: u16 = 2 * GROUPS as u16;
 
+/// The group of all objects. It has the position up to which a restore has dropped all events.
+const ALL: u16 = UNMARKED + 1;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EventLog {
     /// By number. An object has the name that its class had at that time.
@@ -106,6 +109,18 @@ impl EventLog {
             self.classes.remove(&object.class, number);
             self.bytes -= size(&object, &value);
         }
+    }
+
+    /// Drops all events, and continues after `position`.
+    pub(super) fn drop_all_until(&mut self, position: u64) {
+        self.events.extract(.., |_| true);
+        self.periods.extract(.., |_| true);
+        self.dropped.extract(.., |_| true);
+        self.of_object.clear();
+        self.bytes = 0;
+        self.dropped.insert(ALL, position);
+        self.numbering.insert((), Numbering::after(position));
+        self.classes.clear();
     }
 
     /// Returns the end of a period that is too old.
@@ -200,7 +215,8 @@ impl EventLog {
     }
 
     fn has_group(&self, group: u16, after: u64) -> bool {
-        self.dropped.get(&group).is_none_or(|dropped| *dropped <= after)
+        let has_all_of = |group| self.dropped.get(&group).is_none_or(|dropped| *dropped <= after);
+        has_all_of(group) && has_all_of(ALL)
     }
 
     fn last_unmarked(&self) -> u64 {

@@ -16,6 +16,11 @@ pub(super) struct Numbering {
 pub(super) static UNUSED: Numbering = Numbering { last: 0, gaps: Vec::new() };
 
 impl Numbering {
+    /// Returns a counter that continues after `last`.
+    pub(super) const fn after(last: u64) -> Self {
+        Self { last, gaps: Vec::new() }
+    }
+
     /// Returns the last position that was assigned or skipped.
     pub(super) const fn last(&self) -> u64 {
         self.last

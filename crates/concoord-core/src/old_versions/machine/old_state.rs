@@ -185,6 +185,7 @@ impl OldState {
         State {
             rewound_ms: 0,
             salt: None,
+            restores: Default::default(),
             containment: Default::default(),
             previous_code: None,
             erasures: 0,

@@ -45,6 +45,10 @@ impl Requests {
             // A replica that is cut off may have missed the upgrade that added the class.
             return match not_ready {
                 Some(reason) => Welcome::NotYet(reason.to_string()),
+                // The other replicas may have switched already to a source that has the class.
+                None if facts.machine.state().restores.is_pending() => {
+                    Welcome::NotYet("it lacks that class, and a restore is running".into())
+                }
                 None => Welcome::Refused(refusal.to_string()),
             };
         }

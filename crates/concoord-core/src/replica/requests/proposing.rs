@@ -126,11 +126,12 @@ impl Requests {
             self.collects_until = Some(self.proposed_at + BATCH_DELAY_MAX);
             return QueueProgress::CallsWait;
         }
-        let times = parts.clock.entry_times(parts.consensus.term(), state.clock_ms);
+        let applied_ms = state.restores.entry_time_of(state.clock_ms);
+        let times = parts.clock.entry_times(parts.consensus.term(), applied_ms);
         // Timers of objects fire when an entry is applied. Propose one if no call does it in time.
         if capacity == Capacity::Any {
-            if let Some(command) = self.timers.next(times.clock_ms, &mut self.gate.majority, parts)
-            {
+            let log_ms = state.restores.log_time_of(times.clock_ms);
+            if let Some(command) = self.timers.next(log_ms, &mut self.gate.majority, parts) {
                 self.queue.push(command);
             }
             self.drop_abandoned();

@@ -52,7 +52,7 @@ use concoord_store::{
 use crate::format::durable::{Content, Snapshot};
 use crate::format::entry::Command;
 use crate::format::wal::BLOCK;
-use crate::machine::{CapturedState, Machine, StepResult, TABLE};
+use crate::machine::{CapturedState, Machine, StepResult, Switch, TABLE};
 use crate::reconcile::WrittenKeys;
 use crate::replica::base::{Actions, Capturing, Facts};
 use crate::replica::events::{Action, StoreAction, WorkerAction};
@@ -75,6 +75,8 @@ pub(super) struct Checkpoints {
     open: VecDeque<Open>,
     /// The state machine's changes of incomplete ones.
     carried: Changes,
+    /// The staged tables of incomplete ones, with their new records.
+    carried_staged: Option<Checkpoint>,
     /// The log of incomplete ones, on disk.
     unsaved_log_bytes: usize,
     /// The index of the last incomplete one.
@@ -119,7 +121,9 @@ struct Open {
     term: u64,
     state: CapturedState,
     changes: Changes,
-    /// Approximate memory of `changes`, and of the results that have arrived since.
+    /// The staged tables of a pending restore, with their new records.
+    staged: Checkpoint,
+    /// Approximate memory of `changes` and `staged`, and of the results that have arrived since.
     bytes: usize,
     has_worker: bool,
     kind: CheckpointKind,
@@ -128,7 +132,7 @@ struct Open {
 }
 
 struct Complete {
-    /// `None` for a snapshot, of which the worker has written nothing.
+    /// `None` for a snapshot or an uploaded state, of which the worker has written nothing.
     number: Option<u64>,
     checkpoint: Checkpoint,
     /// Approximate memory of the changes.
@@ -227,13 +231,15 @@ impl Checkpoints {
             Schedule { largest_record: self.schedule.largest_record, ..Schedule::default() };
         let (number, has_worker) = (parts.machine.next_number(), parts.machine.has_worker());
         let (state, changes) = parts.machine.checkpoint(index);
+        let staged = parts.machine.take_staged();
         self.open.push_back(Open {
             number,
             index,
             term,
             state,
-            bytes: memory_of(&changes),
+            bytes: memory_of(&changes) + staged.changes.sizes().sum::<usize>(),
             changes,
+            staged,
             has_worker,
             kind,
             log_bytes,
@@ -276,9 +282,15 @@ impl Checkpoints {
     pub(super) fn abandon(&mut self, number: u64) {
         while let Some(open) = self.take_open(number) {
             self.carried.merge(open.changes);
+            self.carried_staged = Some(self.with_carried_staged(open.staged));
             self.abandoned = Some(open.index);
             self.unsaved_log_bytes += open.log_bytes;
         }
+    }
+
+    /// Adds the staged records of incomplete checkpoints to the `staged` tables of a later checkpoint.
+    fn with_carried_staged(&mut self, staged: Checkpoint) -> Checkpoint {
+        self.carried_staged.take().unwrap_or_default().then(staged)
     }
 
     /// Returns the index of the checkpoint with that number. The last incomplete one stands for all
@@ -318,6 +330,9 @@ impl Checkpoints {
             && !open.state.late.is_empty();
         tables.insert(TABLE.into(), self.table.clone());
         *changes.of(TABLE) = std::mem::take(&mut self.carried);
+        let staged = self.with_carried_staged(open.staged);
+        tables.extend(staged.tables);
+        changes.merge(staged.changes);
         self.unsaved_log_bytes = 0;
         self.schedule.largest_record = Some(changes.sizes().max().unwrap_or(0));
         let mut bytes: usize = changes.sizes().sum();
@@ -421,9 +436,7 @@ impl Checkpoints {
 
     /// The replica continues from that snapshot. A durable one finds it in its store, or persists it.
     pub(super) fn restart(&mut self, snapshot: &Snapshot, is_durable: bool, answers: u64) {
-        let writing =
-            if self.writing == Writing::Nothing { self.writing } else { Writing::Outdated };
-        *self = Self { writing, installing: self.installing, ..Self::default() };
+        self.forget_all();
         let Content::Tables(view) = &snapshot.content else { return };
         self.table = view.tables().get(TABLE).cloned().unwrap_or_default();
         if is_durable {
@@ -440,6 +453,32 @@ impl Checkpoints {
             };
             self.ready.extend(snapshot.as_checkpoint().map(complete));
         }
+    }
+
+    /// The state machine has switched to an uploaded state. The checkpoint of that state replaces all
+    /// checkpoints that the store has yet to get, and takes over their staged records.
+    pub(super) fn switch(&mut self, Switch { staged, checkpoint }: Switch, answers: u64) {
+        let ready = self.ready.drain(..).map(|ready| ready.checkpoint);
+        let open = self.open.drain(..).map(|open| open.staged);
+        let unstored = ready.chain(self.carried_staged.take()).chain(open).chain([staged]);
+        let checkpoint = unstored.fold(Checkpoint::default(), Checkpoint::then).then(checkpoint);
+        self.forget_all();
+        self.table = checkpoint.tables.get(TABLE).cloned().unwrap_or_default();
+        self.ready.push_back(Complete {
+            number: None,
+            bytes: checkpoint.changes.sizes().sum(),
+            checkpoint,
+            log_bytes: 0,
+            kind: CheckpointKind::Ordinary,
+            answers,
+        });
+    }
+
+    /// Forgets the checkpoints of a state that was replaced. The store may still be writing one of them.
+    fn forget_all(&mut self) {
+        let writing =
+            if self.writing == Writing::Nothing { self.writing } else { Writing::Outdated };
+        *self = Self { writing, installing: self.installing, ..Self::default() };
     }
 
     /// The write with that number persists a snapshot with tables.

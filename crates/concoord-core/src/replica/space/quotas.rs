@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use concoord_protocol::quota::{Excess, PerQuota, Quota, QuotaStatus, Refusing, Size};
 use concoord_protocol::view::Member;
-use concoord_store::Summaries;
+use concoord_store::{Summaries, is_staged};
 use tracing::Level;
 
 use super::{PROPOSAL_TIMEOUT, StoreState};
@@ -295,7 +295,7 @@ fn usage_with(summaries: &Summaries, has_store_in_memory: bool, facts: Facts<'_>
     let saved = summaries.0.get(TABLE).map_or(0, |table| table.records);
     let unsaved = facts.machine.items().saturating_sub(saved);
     let mut usage = PerQuota { stored: 0, memory: unsaved * (RECORD_BYTES + per_stored) };
-    for (name, table) in &summaries.0 {
+    for (name, table) in summaries.0.iter().filter(|(name, _)| !is_staged(name)) {
         let (objects, stored) = if name == TABLE {
             let copied = table.bytes.min(table.records * COPIED_BYTES_MAX);
             (table.bytes + table.records * RECORD_BYTES, copied)

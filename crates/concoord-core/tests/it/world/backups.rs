@@ -19,12 +19,22 @@ impl World {
         self.request(node, connection, Request::Backup);
     }
 
+    /// Runs until the leader has sent a backup, and returns that backup.
+    pub(crate) fn save_backup(&mut self) -> Snapshot {
+        self.last_backup = None;
+        self.request_backup(self.leader());
+        self.wait_for(10_000_000, |world| world.last_backup.is_some());
+        self.last_backup.take().unwrap()
+    }
+
     pub(super) fn check_backup(&mut self, node: usize, to: ConnectionId, snapshot: Snapshot) {
         let length = self.backups.remove(&to).expect("a backup is sent once");
         let summary = snapshot.summary().unwrap();
         assert!(!summary.is_paused, "calls wait in the backup of node {node}");
         let store = Store::in_memory();
-        let found = match transfer::copy(snapshot, &store).unwrap().content {
+        let copy = transfer::copy(snapshot, &store).unwrap();
+        self.last_backup = Some(copy.clone());
+        let found = match copy.content {
             Content::Tables(view) if self.hosted => {
                 let table = view.tables().get(TABLE).cloned().unwrap_or_default();
                 HostedObjects::new(store, table).read().unwrap().0.len()

@@ -234,7 +234,7 @@ impl World {
     }
 
     /// Ends the program of the client: it closes its session, or hangs so that the session expires.
-    pub(super) fn end_client(&mut self, client: ClientId) {
+    pub(crate) fn end_client(&mut self, client: ClientId) {
         if self.random.chance(50) {
             self.with_session(client, |session, _| session.close());
         }

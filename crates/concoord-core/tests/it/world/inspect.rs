@@ -222,6 +222,10 @@ impl World {
             && self.up().into_iter().all(|node| self.is_idle(node))
     }
 
+    pub(crate) fn list_of(&self, node: usize) -> Vec<i64> {
+        self.nodes[node].list.lock().unwrap().clone()
+    }
+
     /// The list on the replica that has applied the most.
     pub(crate) fn list(&self) -> Vec<i64> {
         let applied = |node: &&Node| {

@@ -29,6 +29,10 @@ impl World {
         self.next_list_call(number);
     }
 
+    pub(crate) const fn list_client_count(&self) -> usize {
+        self.list_clients.len()
+    }
+
     /// Lets clients make no further calls.
     pub(crate) fn end_clients(&mut self) {
         self.list_clients.iter_mut().for_each(|client| client.left = 0);

@@ -116,7 +116,7 @@ impl StoreThread {
 }
 
 impl World {
-    pub(super) fn store(&self, node: usize) -> Store {
+    pub(crate) fn store(&self, node: usize) -> Store {
         self.nodes[node].disk.thread.store.clone()
     }
 

@@ -95,7 +95,10 @@ impl World {
     pub(super) fn start_process(&mut self, node: usize, table: Table) {
         let objects = HostedObjects::new(self.store(node), table);
         self.nodes[node].worker.process = WorkerProcess::new(objects);
-        self.nodes[node].list.lock().unwrap().clear();
+        // Otherwise the list belongs to the replica itself.
+        if self.hosted {
+            self.nodes[node].list.lock().unwrap().clear();
+        }
     }
 
     /// Ends a forked process, or runs the next request or step. Breaks if the process crashes.
