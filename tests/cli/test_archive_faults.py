@@ -221,7 +221,7 @@ def test_removed_key_verifies_old_points_but_restores_none(tmp_path):
             assert "--trust" in new.log(0)
         old_object = "Account", "0", "--backup", bank.url, "--at", old_point
         refused = bank.run("objects", "restore", *old_object, *key, "-b", bank.bootstrap)
-        assert f"the signature of a removed key ({old_id})" in refused.stderr
+        assert f"was signed by the key {old_id}, which" in refused.stderr
 
         (tmp_path / "key.removed").unlink()
         verified = bank.run("archive", "verify", bank.url)

@@ -1,4 +1,4 @@
-"""A data folder of `concoord.open` becomes a cluster, by the steps in the production guide."""
+"""A data folder of `concoord.open` becomes the data folder of a cluster's first replica."""
 
 import shutil
 

@@ -40,11 +40,16 @@ def test_restore_goes_back_and_can_be_undone(project: Project) -> None:
     before = settings()
     token = int(project.output(TOKEN))
 
+    for target in "./data", "./missing":
+        assert "nothing has changed" in succeed(
+            project, "restore", "saved", "-b", target, "--dry-run"
+        )
+    assert not (project.folder / "missing").exists()
     refused = project.command("restore", "saved", "-b", "./data")
     assert (refused.returncode, "Add --replace" in refused.stderr) == (8, True)
     done = project.command("restore", "saved", "-b", "./data", "--replace")
     assert done.returncode == 0, done.stderr
-    assert "Erased objects are back" in done.stderr
+    assert "erased after the time of the source come back" in done.stderr
     assert project.output(OPEN + "print(cart.add(3), cart.show())") == "2 [1, 3]"
     assert settings() == before
     assert int(project.output(TOKEN)) > token

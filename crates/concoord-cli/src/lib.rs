@@ -172,10 +172,15 @@ enum Command {
     /// Back up a cluster, restore a backup, or show what it contains
     #[command(subcommand)]
     Snapshot(snapshot::Command),
-    /// Restore a backup, an archive or another folder into a folder
+    /// Replace the data of a running cluster or of a folder by a backup, an archive or a folder
     ///
-    /// The folder must be closed. If the code of the source does not run here, its objects are converted
-    /// to the present Python and packages, and if need be to the files in the current folder.
+    /// The command goes back to a time, moves a folder into a new cluster, or fills a cluster for tests.
+    /// A cluster keeps its members, keys, revoked tokens and quotas, and all its sessions end. After any
+    /// failure, the target has either its old data or the data of the source.
+    ///
+    /// If the target can't run the code of the source, the objects are converted to the Python and the
+    /// packages of this host, and if need be to the files in the current folder. A cluster needs the
+    /// cluster key, and a folder must be closed.
     Restore(restore::Options),
     /// List or verify the points of an archive
     #[command(subcommand)]

@@ -12,6 +12,7 @@ use concoord_archive::{
 use concoord_auth::{KeyRing, KeyStore};
 use concoord_core::format::durable::{Content, Snapshot};
 use concoord_core::format::snapshot_file;
+use concoord_protocol::view::ClusterId;
 use concoord_server::date::{timestamp, wall_ms};
 use concoord_server::observe::escape;
 use concoord_store::Store;
@@ -88,8 +89,13 @@ impl Opened {
     }
 
     /// Returns a temporary backup of the last point at or before a time, and the key that has signed it.
-    pub(crate) fn to_backup(&self, at_ms: Option<u64>) -> Result<(File, Option<String>), Failure> {
-        let (chain, point) = self.choose(at_ms)?;
+    /// If the cluster `preferred` has such a point, the points of other clusters are ignored.
+    pub(crate) fn to_backup(
+        &self,
+        at_ms: Option<u64>,
+        preferred: Option<ClusterId>,
+    ) -> Result<(File, Option<String>), Failure> {
+        let (chain, point) = self.choose(at_ms, preferred)?;
         note(format!(
             "Using the point of {} ({}), entry {}.",
             time_of(point),
@@ -118,8 +124,18 @@ impl Opened {
     }
 
     /// It never guesses: the later of two clusters may be a copy for a test.
-    fn choose(&self, at_ms: Option<u64>) -> Result<(&Chain, Point), Failure> {
+    fn choose(
+        &self,
+        at_ms: Option<u64>,
+        preferred: Option<ClusterId>,
+    ) -> Result<(&Chain, Point), Failure> {
         let mut points = self.listing.points();
+        let preferred = preferred.map(|cluster| cluster.to_string());
+        let is_preferred = |chain: &Chain| Some(chain.cluster()) == preferred.as_deref();
+        let is_early_enough = |point: &Point| at_ms.is_none_or(|at| point.time_ms <= at);
+        if points.iter().any(|(chain, point)| is_preferred(chain) && is_early_enough(point)) {
+            points.retain(|(chain, _)| is_preferred(chain));
+        }
         let mut clusters = BTreeMap::new();
         if let Some(&(chain, point)) = points.iter().rfind(|(_, it)| Some(it.time_ms) == at_ms) {
             // After a `clock reset`, later points of its log have earlier times.

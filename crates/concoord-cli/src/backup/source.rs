@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use concoord_auth::KeyStore;
 use concoord_protocol::message::Request;
+use concoord_protocol::view::ClusterId;
 use concoord_server::storage::closed_folder::ClosedFolder;
 use concoord_server::storage::{BackupFile, BackupFileError};
 use indicatif::ProgressFinish;
@@ -19,8 +20,7 @@ use crate::backup::opened_archive::Opened;
 use crate::backup::scratch_store::no_room;
 use crate::backup::transfer::{self, BUFFER_BYTES, progress};
 use crate::exit::{Exit, Failure};
-use crate::options::cluster::ClusterOptions;
-use crate::options::cluster::file_of_removed_keys;
+use crate::options::cluster::{ClusterOptions, file_of_removed_keys};
 use crate::options::typed_time::time_ms;
 use crate::replica_connection::ReplicaConnection;
 
@@ -30,9 +30,17 @@ pub(crate) struct AtOption {
     /// or '10 minutes ago' [default: the newest one]
     #[arg(long, value_parser = time_ms, value_name = "TIME", requires = "backup")]
     at: Option<u64>,
+    /// If several clusters have used the archive, the points of this one are meant.
+    #[arg(skip)]
+    cluster: Option<ClusterId>,
 }
 
 impl AtOption {
+    /// Prefers the points of that cluster to the points of other clusters in the same archive.
+    pub(crate) const fn preferring(self, cluster: Option<ClusterId>) -> Self {
+        Self { cluster, ..self }
+    }
+
     /// Fails for an archive without a time. Its newest point has the damage that a repair should undo.
     pub(crate) fn require_for(self, path: &Path) -> Result<(), Failure> {
         if self.at.is_none() && is_archive(path) {
@@ -53,6 +61,10 @@ fn is_only_ours(folder: &Path) -> bool {
     folder.metadata().is_ok_and(|it| it.uid() == own_user && it.mode() & 0o022 == 0)
 }
 
+fn has_key(key_file: &Path, id: &str) -> bool {
+    KeyStore::load(key_file).is_ok_and(|keys| keys.ring().keys().any(|key| key.public().id() == id))
+}
+
 /// A backup that was checked.
 pub(crate) struct Source {
     pub(crate) file: File,
@@ -65,6 +77,8 @@ pub(crate) struct Source {
 /// What a backup was made from.
 enum Origin {
     FileOrArchive,
+    /// A point of an archive that only this key has signed, which `concoord key remove` has removed.
+    RemovedKey(String),
     /// A data folder that only this user can change. Such a backup needs no signature.
     OwnFolder,
     /// A data folder that other users can change.
@@ -80,7 +94,7 @@ impl Source {
     /// Like [`Source::open`], with options for the case that `path` is a data folder.
     pub(crate) fn open_with(
         path: &Path,
-        AtOption { at }: AtOption,
+        AtOption { at, cluster }: AtOption,
         folder: FolderOptions,
         key_file: &Path,
     ) -> Result<Self, Failure> {
@@ -92,9 +106,14 @@ impl Source {
         }
         let name = transfer::name(path, "input");
         if is_archive(path) || !path.exists() && at.is_some() {
-            let (file, signer) = Opened::new(path, Some(key_file))?.to_backup(at)?;
+            let mut archive = Opened::new(path, Some(key_file))?;
+            archive.add_keys(&file_of_removed_keys(key_file));
+            let (file, signer) = archive.to_backup(at, cluster)?;
             let mut source = Self::check(Ok(file), name, key_file)?;
-            source.backup.signer = signer;
+            match signer {
+                Some(id) if !has_key(key_file, &id) => source.origin = Origin::RemovedKey(id),
+                signer => source.backup.signer = signer,
+            }
             return Ok(source);
         }
         if at.is_some() {
@@ -171,25 +190,27 @@ impl Source {
             ),
             _ if self.backup.signer.is_some() => return Ok(()),
             (_, Err(error)) if is_named => format!("the signature can't be checked: {error}"),
-            (Origin::FileOrArchive, _) => format!(
+            _ if let Some(id) = self.removed_signer(key_file) => format!(
+                "{} was signed by the key {id}, which `concoord key remove` has removed since. A backup \
+                 can run code. If that key was not stolen, use --trust",
+                self.name
+            ),
+            (Origin::FileOrArchive | Origin::RemovedKey(_), _) => format!(
                 "no key in {} has signed {}, and a backup can run code. If you know its origin, use \
-                 --trust, or name the key file of its cluster with --key{missing}{}",
+                 --trust, or name the key file of its cluster with --key{missing}",
                 key_file.display(),
-                self.name,
-                advice_for_removed_keys(key_file)
+                self.name
             ),
         };
         Err(Failure::new(Exit::Refused, text))
     }
-}
 
-/// Names the keys that `concoord key remove` has taken from this key file, if there are any.
-fn advice_for_removed_keys(key_file: &Path) -> String {
-    let Ok(removed) = KeyStore::load(&file_of_removed_keys(key_file)) else { return String::new() };
-    let ids = Vec::from_iter(removed.ring().keys().map(|key| key.public().id()));
-    format!(
-        ". Data from before a key rotation has the signature of a removed key ({}). For an archive, \
-         `concoord archive verify` checks those signatures, too",
-        ids.join(", ")
-    )
+    /// Returns the id of the removed key that has signed the backup, if there is one.
+    fn removed_signer(&self, key_file: &Path) -> Option<String> {
+        if let Origin::RemovedKey(id) = &self.origin {
+            return Some(id.clone());
+        }
+        let removed_keys = Some(file_of_removed_keys(key_file)).filter(|file| file.exists())?;
+        BackupFile::read(self.file.try_clone().ok()?, &removed_keys).ok()?.signer
+    }
 }

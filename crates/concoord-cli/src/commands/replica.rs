@@ -40,7 +40,7 @@ pub(crate) use self::class_spelling::check_spelling;
 use self::folder_choice::{default_folder, refuse_format1};
 use self::heap_trimming::trim_regularly;
 use self::ready_notice::report_serving;
-use self::stop_signals::StopSignals;
+use self::stop_signals::{StopSignals, exit_at_next_signal};
 use crate::commands::logger;
 use crate::commands::quota::warn_of_tiny_quotas;
 use crate::commands::snapshot::restore_options::{LastStep, RestoreOptions};
@@ -267,7 +267,12 @@ pub(crate) fn run(
 
 /// What a command lets the replica of a closed folder do.
 pub(crate) enum FolderTask {
-    Restore(Box<Backup>, RestoreOptions),
+    /// `rule` is the rule for packages that the code gets.
+    Restore {
+        backup: Box<Backup>,
+        options: RestoreOptions,
+        rule: PackageRule,
+    },
     RepeatCalls,
 }
 
@@ -287,22 +292,27 @@ pub(crate) fn run_for_folder(
     // No program connects to this replica, so any address of a folder will do that is not in use.
     let random = RandomState::new().hash_one(folder);
     let address = SocketAddr::from((Ipv6Addr::from(0x100 << 112 | u128::from(random)), 1));
-    let mut words =
-        Vec::from(["replica", "--alone", "--quiet", "--packages=patch"].map(OsString::from));
+    let mut words = Vec::from(["replica", "--alone", "--quiet"].map(OsString::from));
     words.extend(["--advertise".into(), address.to_string().into()]);
     words.extend(["--data-dir".into(), folder.into()]);
     let mut options = <Arguments as clap::Parser>::parse_from(words).options;
     options.key = key.clone();
     let restore = match task {
-        FolderTask::Restore(backup, restoring) => Some((*backup, restoring)),
+        FolderTask::Restore { backup, options: restoring, rule } => {
+            options.packages = Some(rule);
+            Some((*backup, restoring))
+        }
         FolderTask::RepeatCalls => {
-            options.packages = None;
             options.convert_to_files = true;
             options.repeat_calls = true;
             None
         }
     };
-    configure_and_serve(&options, installed, restore)
+    let served = configure_and_serve(&options, installed, restore);
+    // The command continues, and may delete the folder.
+    folder_watch::stop();
+    served?;
+    exit_at_next_signal().map_err(Failure::failed)
 }
 
 fn configure_and_serve(

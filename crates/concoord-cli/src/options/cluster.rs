@@ -32,6 +32,10 @@ pub(crate) struct KeyOption {
 }
 
 impl ClusterOptions {
+    pub(crate) const fn new(boot: String, key: KeyOption) -> Self {
+        Self { boot, key }
+    }
+
     /// Returns both options as the client library takes them.
     pub(crate) fn bootstrap(&self) -> String {
         match &self.key.key {
@@ -59,6 +63,11 @@ impl ClusterOptions {
 }
 
 impl KeyOption {
+    /// Returns the option that names this file.
+    pub(crate) fn of(key_file: &Path) -> Self {
+        Self { key: Some(key_file.into()) }
+    }
+
     pub(crate) const fn is_given(&self) -> bool {
         self.key.is_some()
     }

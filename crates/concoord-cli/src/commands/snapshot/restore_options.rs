@@ -62,20 +62,18 @@ impl RestoreOptions {
             (code.has(jobs::CLASS), Bootstrap::local(address, config.local_clients.connector()));
         let is_public = watch::Sender::new(!self.pause_jobs);
         config.is_public = Some(is_public.subscribe());
-        // A folder of `concoord.open` keeps its list of revoked tokens.
-        let returned = if config.stays_alone {
-            "Erased objects are back"
-        } else {
-            "Tokens that were revoked since then work again, and erased objects are back"
-        };
+        // `concoord restore`, which restores folders, tells the consequences before it begins.
+        let explains = !config.stays_alone;
         Some(Box::new(move || {
-            note(format!(
-                "This is the state of {}. All later changes are undone:\n\
-                 - {returned}.\n\
-                 - Leases that have ended since then are valid again, with their fencing tokens.\n\
-                 - Timers that have fired since then fire again.",
-                utc(time_ms)
-            ));
+            if explains {
+                note(format!(
+                    "This is the state of {}. All later changes are undone:\n\
+                     - Tokens that were revoked since then work again, and erased objects are back.\n\
+                     - Leases that have ended since then are valid again, with their fencing tokens.\n\
+                     - Timers that have fired since then fire again.",
+                    utc(time_ms)
+                ));
+            }
             if has_jobs && self.pause_jobs {
                 let names = jobs::pause_all(own).map_err(|Failure { exit, message }| {
                     Failure::new(
@@ -85,10 +83,14 @@ impl RestoreOptions {
                         ),
                     )
                 })?;
-                note(format!(
-                    "- Jobs that have finished since then run again after `concoord jobs resume`. Paused: {names:?}"
-                ));
-            } else if has_jobs {
+                note(if explains {
+                    format!(
+                        "- Jobs that have finished since then run again after `concoord jobs resume`. Paused: {names:?}"
+                    )
+                } else {
+                    format!("These queues of jobs are paused in the restored data: {names:?}")
+                });
+            } else if has_jobs && explains {
                 note(
                     "- Jobs that have finished since then run again. --pause-jobs would hold them.",
                 );

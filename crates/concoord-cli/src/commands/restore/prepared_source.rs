@@ -1,0 +1,74 @@
+//! The source of a restore in a temporary store, in the form in which a cluster gets it.
+
+use std::path::Path;
+
+use concoord_core::format::durable::{Content, Snapshot};
+use concoord_protocol::package_rule::PackageRule;
+use concoord_server::storage::{BackupFile, create_folder};
+use concoord_store::View;
+
+use super::replacement::Replacement;
+use crate::backup::folder_source::{FolderCopy, FolderOptions};
+use crate::backup::scratch_store::{ScratchFolder, ScratchStore, no_room};
+use crate::commands::replica::{self, FolderTask};
+use crate::commands::snapshot::restore_options::RestoreOptions;
+use crate::exit::Failure;
+use crate::options::cluster::KeyOption;
+
+pub(super) enum PreparedSource {
+    /// The source as it is.
+    Unchanged { snapshot: Snapshot, _store: ScratchStore },
+    /// A temporary folder into which the source was restored.
+    Converted(Box<FolderCopy>),
+}
+
+impl PreparedSource {
+    /// Takes a backup that has tables.
+    pub(super) fn unchanged(backup: BackupFile) -> Result<Self, Failure> {
+        let BackupFile { mut snapshot, tables, .. } = backup;
+        let store = ScratchStore::new()?;
+        let tables = tables.expect("a backup without tables is converted");
+        snapshot.content = Content::Tables(tables.import(store.store.clone()).map_err(no_room)?);
+        Ok(Self::Unchanged { snapshot, _store: store })
+    }
+
+    /// Restores a backup into a temporary folder. That converts the objects to the Python and the packages
+    /// of this host if need be, gives the code this `rule`, and pauses the jobs if the user wants that.
+    pub(super) fn converted(
+        backup: BackupFile,
+        rule: PackageRule,
+        replacement: &Replacement<'_>,
+        key_file: &Path,
+    ) -> Result<Self, Failure> {
+        let scratch = ScratchFolder::new()?;
+        let folder = scratch.path().join("data");
+        create_folder(&folder).map_err(no_room)?;
+        let task = FolderTask::Restore {
+            backup: Box::new(replacement.backup_of(backup)),
+            options: RestoreOptions::for_folder(replacement.pauses_jobs),
+            rule,
+        };
+        let installed = replacement.installed.clone();
+        replica::run_for_folder(&folder, &KeyOption::of(key_file), installed, task)?;
+        Ok(Self::Converted(Box::new(FolderCopy::at_rest(&folder, FolderOptions::default())?)))
+    }
+
+    pub(super) fn snapshot(&self) -> &Snapshot {
+        match self {
+            Self::Unchanged { snapshot, .. } => snapshot,
+            Self::Converted(copy) => &copy.data.checkpoint,
+        }
+    }
+
+    pub(super) fn view(&self) -> &View {
+        let Content::Tables(view) = &self.snapshot().content else {
+            unreachable!("a closed folder of this release has tables");
+        };
+        view
+    }
+
+    /// Returns the bytes of all records.
+    pub(super) fn bytes(&self) -> u64 {
+        self.view().summaries().0.values().map(|table| table.bytes).sum()
+    }
+}

@@ -1,0 +1,124 @@
+"""`concoord restore` replaces the data of a running cluster. `tests/docs` has the usual cases."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import signal
+
+import pytest
+from support.cluster import DURABLE, NEVER_ALONE, Cluster
+from support.folders import OPEN, SHOP, Project
+from support.packages import Tea
+
+pytestmark = pytest.mark.cluster
+
+COUNTER = "concoord.object.counter.Counter"
+REFUSED = 8
+
+# One record of this class is larger than a call, and the others fill several batches.
+FILL = """
+import os
+with db.batch():
+    for number in range(300):
+        db.get(shop.Cart, str(number)).add(os.urandom(10_000))
+for _ in range(3):
+    cart.add(os.urandom(2_000_000))
+"""
+
+
+@pytest.fixture
+def cluster(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("cluster"), DURABLE, NEVER_ALONE) as cluster:
+        yield cluster
+
+
+def add(cluster: Cluster, name: str) -> int:
+    return int(cluster.ask("call", "--class=shop.Cart", f"--name={name}", "add", "[1]"))
+
+
+def test_large_source_fills_a_cluster_without_classes(project: Project, cluster: Cluster):
+    project.output(OPEN + FILL)
+    cluster.start(COUNTER, 2)
+    cluster.ask("quota", "--quota=2MiB")
+    refused = cluster.run("restore", project.data, "-b", cluster.bootstrap)
+    assert (refused.returncode, "Raise the quota" in refused.stderr) == (REFUSED, True)
+
+    # Settings are no data, so this needs no --replace.
+    cluster.ask("quota", "--quota=1GiB")
+    assert "301 of shop.Cart" in cluster.ask("restore", project.data)
+    assert (add(cluster, "ada"), add(cluster, "299")) == (4, 2)
+    assert not list(cluster.folder.glob("before-restore-*"))
+    cluster.compare()
+
+
+def test_code_that_the_replicas_cannot_run_changes_nothing(project, cluster, monkeypatch):
+    tea = Tea(project, monkeypatch)
+    project.write("shop.py", "import tea\n" + SHOP)
+    project.output(OPEN + "cart.add(1)")
+    cluster.start(COUNTER)
+    cluster.ask("call", "increment")
+    # Only the command's host has the package.
+    cluster.environment["PYTHONPATH"] = str(project.folder / "site-packages")
+    refused = cluster.run("restore", project.data, "--replace", "-b", cluster.bootstrap)
+    assert refused.returncode == REFUSED, refused.stderr
+    assert "can't run the code of the source" in refused.stderr
+    assert "tea" in refused.stderr
+    assert cluster.ask("call", "getvalue") == "1\n"
+    tea.uninstall()
+
+
+def test_restore_needs_the_key_a_signature_and_room_for_its_backup(cluster: Cluster):
+    cluster.start(COUNTER)
+    cluster.ask("call", "increment")
+    cluster.ask("snapshot", "save", "one")
+    cluster.ask("call", "increment")
+    restore = "restore", "one", "--replace", "-b", cluster.bootstrap
+
+    cluster.output("key", "client", "web", "--admin", "*", "-o", "web.token")
+    assert "not an operator" in cluster.run(*restore, "--trust", "--key=web.token").stderr
+    assert "must be saved first" in cluster.run(*restore, "--save-as=missing/two").stderr
+    assert "exists already" in cluster.run(*restore, "--save-as=one").stderr
+    old_key = json.loads(cluster.output("snapshot", "show", "one", "--json"))["signed_by"]
+    cluster.ask("key", "rotate")
+    cluster.ask("key", "remove", old_key)
+    assert f"signed by the key {old_key}" in cluster.run(*restore).stderr
+    assert cluster.ask("call", "getvalue") == "2\n"
+
+    cluster.output(*restore, "--trust", "--save-as=two")
+    assert cluster.ask("call", "getvalue") == "1\n"
+    shutil.move(cluster.folder / "two", cluster.folder / "one")
+    cluster.output(*restore)
+    assert cluster.ask("call", "getvalue") == "2\n"
+
+
+def test_leader_that_is_killed_during_the_upload_does_not_stop_it(project, cluster):
+    project.output(OPEN + FILL)
+    cluster.start(COUNTER, 3)
+    leader = cluster.leader()
+    restore = cluster.spawn(
+        "restore", *cluster.program, "restore", project.data, "-b", cluster.bootstrap
+    )
+    cluster.until(lambda: "Uploading" in cluster.log("restore"))
+    cluster.kill(leader)
+    assert restore.wait() == 0, cluster.logs()
+    cluster.serve([leader])
+    cluster.compare()
+    assert add(cluster, "ada") == 4
+
+
+def test_ctrl_c_ends_the_command_also_after_a_conversion(project, cluster):
+    project.output(OPEN + "cart.add(1)")
+    cluster.start(COUNTER)
+    cluster.ask("call", "increment")
+    # Nobody reads this pipe, so the command waits while it saves the present data.
+    os.mkfifo(cluster.folder / "pipe")
+    words = "restore", project.data, "--replace", "--save-as=pipe", "-b", cluster.bootstrap
+    restore = cluster.spawn("restore", *cluster.program, *words)
+    # The replica tries the code after the conversion.
+    cluster.until(lambda: "trial before a restore" in cluster.log(0))
+    assert "into a temporary folder" in cluster.log("restore")
+    restore.send_signal(signal.SIGINT)
+    assert restore.wait(60) == 130
+    assert cluster.ask("call", "getvalue") == "1\n"
