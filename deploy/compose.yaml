@@ -9,6 +9,7 @@ x-replica: &replica
     - --objectname=concoord.object.counter.Counter
     - --boot=replica1:14000,replica2:14000,replica3:14000
     - --data-dir=/data/replica
+    - --await-upgrade
     # To survive the loss of this host, write s3://BUCKET/PATH, and set the variables of AWS below.
     - --archive=/archive
   environment:

@@ -59,6 +59,7 @@ spec:
             - --advertise=$(POD).concoord-learner.$(DOMAIN):14000
             - --boot=concoord.$(DOMAIN):14000
             - --data-dir=/data/replica
+            - --await-upgrade
             - --archive=$(ARCHIVE)
             - --metrics=0.0.0.0:9400
           envFrom:

@@ -62,6 +62,7 @@ spec:
             # After the first start, write --boot=$(DOMAIN):14000. Then no pod founds a second cluster.
             - --boot=concoord-0.$(DOMAIN):14000,concoord-1.$(DOMAIN):14000,concoord-2.$(DOMAIN):14000
             - --data-dir=/data/replica
+            - --await-upgrade
             - --archive=$(ARCHIVE)
             # For a new cluster: half of the volume, and a third of the memory.
             - --quota=1GiB

@@ -7,6 +7,11 @@ groups:
         for: 1m
         annotations:
           summary: "{{ $labels.instance }} serves no calls: see its log and /readyz"
+      - alert: ConcoordAwaitsUpgrade
+        expr: concoord_awaits_upgrade == 1
+        for: 30m
+        annotations:
+          summary: "{{ $labels.instance }} runs no methods, because its Python or packages differ from the cluster's: see `concoord status`"
       - alert: ConcoordNoReplica
         expr: absent(up{job="concoord"})
         for: 1m

@@ -47,9 +47,8 @@ pub(crate) fn show_cluster(
     }
     correct_reasons_of_isolated_members(&mut answers);
     show(view, class_names(boot, &answers, timeout).as_deref(), &answers);
-    for (member, _, answer) in &answers {
-        // A witness may be ready, too, but it serves no calls.
-        if !member.witness && answer.as_ref().is_ok_and(|status| status.ready) {
+    for (.., answer) in &answers {
+        if answer.as_ref().is_ok_and(Status::serves_calls) {
             return Ok(());
         }
     }
@@ -102,8 +101,7 @@ fn class_names(boot: &str, answers: &[Answered<'_>], timeout: Duration) -> Optio
 /// Returns the bootstrap of a ready member that knows the requests of version 2.
 pub(crate) fn able_member(boot: &str, answers: &[Answered<'_>]) -> Option<String> {
     let statuses = answers.iter().filter_map(|(_, _, answer)| answer.as_ref().ok());
-    let able = statuses
-        .filter(|it| it.ready && !it.replica.witness && it.replica.versions.max >= Version::V2);
+    let able = statuses.filter(|it| it.serves_calls() && it.replica.versions.max >= Version::V2);
     Some(with_address(boot, &able.max_by_key(|status| status.applied)?.replica.address))
 }
 
@@ -156,7 +154,7 @@ fn none_answers(boot: &str, reasons: &str) -> Failure {
 /// Returns the bootstrap of the first replica in the list that serves calls.
 pub(crate) fn first_ready(boot: &str, timeout: Duration) -> Option<String> {
     let mut each = addresses(boot, timeout).ok()?.into_iter().map(|it| with_address(boot, &it));
-    let serves = |status: Status| status.ready && !status.replica.witness;
+    let serves = |status: Status| status.serves_calls();
     each.find(|one| status_of(one, timeout.min(CONNECT_TIMEOUT)).is_ok_and(serves))
 }
 

@@ -11,3 +11,4 @@ pub(crate) mod link_faults;
 pub(crate) mod state;
 pub(crate) mod time;
 pub(crate) mod token_status;
+pub(crate) mod upgrade_status;

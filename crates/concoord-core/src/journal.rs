@@ -166,6 +166,14 @@ impl Journal {
         self.is_used = true;
     }
 
+    /// Replaces the requests by the steps and the reads of a journal with other code, whose worker has
+    /// run none of them. Call it before the first request is sent. Each read keeps its place, since it
+    /// must see the steps before it. The checkpoints between these steps are left out: they belong to
+    /// states with the other code.
+    pub fn repeat_steps_of(&mut self, other: &Self) {
+        self.requests = other.requests.steps_and_reads();
+    }
+
     /// Whether no worker has got a request.
     pub const fn is_unused(&self) -> bool {
         !self.is_used

@@ -268,6 +268,7 @@ impl Machine {
         captured.record_late_results();
         // The hosted objects may have timers. The worker reports them with its next answer.
         self.steps.reset(captured.state.clock_ms);
+        self.steps.since_load.had_parked_calls = captured.state.sessions.has_parked_hosted_calls();
         self.state = captured.state;
         self.last_index = snapshot.index;
         self.recorder.restart(&self.state, snapshot.index);

@@ -96,6 +96,9 @@ pub enum PeerMessage {
     Piece(Bytes),
     /// Replaces [`PeerMessage::Health`] from cluster version 5 on.
     TimedHealth(Box<HealthReport>, LinkTiming),
+    /// For the leader: the sender can't take part in this upgrade, for this reason. The upgrade may
+    /// succeed without the sender. It needs version 5.
+    Unable(UpgradeId, ExternalError),
 }
 
 impl PeerMessage {

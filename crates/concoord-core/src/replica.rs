@@ -30,12 +30,14 @@
 //!
 //! - `start`: a replica recovers from its disk, or creates a cluster;
 //! - `solo`: it continues alone;
+//! - `awaiting`: its host has another Python or other packages than the cluster;
 //! - `idling`: it needs no ticks while its folder is idle;
 //! - `entries`: it applies the log;
 //! - `repairs`: it acts on what `Copies` decides;
 //! - `restoring`: it switches to a state that an operator has uploaded;
 //! - `status`: what the server asks.
 
+mod awaiting;
 pub(crate) mod base;
 mod entries;
 pub(crate) mod events;
@@ -73,7 +75,7 @@ use concoord_protocol::view::{Member, ReplicaId, View};
 use concoord_store::{StoreError, Summaries};
 use tracing::Level;
 
-use self::base::{Actions, Base, Exit, Phase, RejoinReason};
+use self::base::{Actions, Base, Environment, Exit, Phase, RejoinReason};
 pub use self::events::{
     Action, CodeAction, Config, Contact, DiskSpace, Event, Limits, NamedStep, QuotaConfig, Rejoin,
     SavedChanges, StopReason, StoreAction, WorkerAction,
@@ -86,7 +88,7 @@ use self::membership::{Membership, SilentMembers};
 use self::peers::Peers;
 use self::requests::{Capacity, QueueProgress, Requests};
 use self::snapshots::{ClosingStep, Snapshots, StoreDigest};
-use self::upgrades::{Stage, Upgrades};
+use self::upgrades::{Stage, StoreUse, Upgrades};
 use crate::error::FatalError;
 use crate::format::durable::{Persist, Record};
 use crate::format::entry::Command;
@@ -224,6 +226,8 @@ impl Replica {
                 self.handle_migration(self.base.id(), (id, Stage::Background), result);
             }
             Event::Restored(result) => self.handle_restored(result),
+            Event::NotLoaded(reason) => self.handle_unloadable_code(reason),
+            Event::NextNotLoaded(id, reason) => self.handle_inability(self.base.id(), id, reason),
             Event::Prepared(id, result) => {
                 let result = result.map(|spared| self.upgrades.spare(id, spared));
                 self.handle_migration(self.base.id(), (id, Stage::Pause), result);
@@ -264,7 +268,14 @@ impl Replica {
             Request::ReadAtFollowers => {
                 self.requests.handle(connection, request, self.base.facts(), &mut self.actions);
             }
-            request if self.base.is_witness() || self.has_wrong_state() => {
+            Request::LastCheckpoint if !self.base.is_witness() && !self.has_wrong_state() => {
+                self.snapshots.request_last_checkpoint(connection);
+            }
+            request
+                if self.base.is_witness()
+                    || self.has_wrong_state()
+                    || awaiting::refuses(&request, self.base.facts()) =>
+            {
                 self.refuse(connection, &request);
             }
             Request::Quotas => self.actions.answer(connection, Answer::Quotas(self.quota_status())),
@@ -303,20 +314,23 @@ impl Replica {
             | Request::Tokens
             | Request::Tables(_)
             | Request::TryCode(_)
+            | Request::LastCheckpoint
             | Request::Backup => {
                 self.requests.handle(connection, request, self.base.facts(), &mut self.actions);
             }
         }
     }
 
-    /// Refuses a request at a witness, which has no object, or at a diverged replica.
+    /// Refuses a request at a replica that lacks the present objects.
     fn refuse(&mut self, connection: ConnectionId, request: &Request) {
         let reason = if self.base.is_witness() {
             "this replica is a witness and has no object; connect to another replica"
+        } else if self.base.facts().awaits_upgrade() {
+            "this replica awaits an upgrade, and has only older objects; connect to another replica"
         } else {
             "this replica's objects have diverged or are being repaired; connect to another replica"
         };
-        if matches!(request, Request::Backup | Request::Tables(_)) {
+        if matches!(request, Request::Backup | Request::Tables(_) | Request::LastCheckpoint) {
             self.actions.answer(connection, Answer::NoBackup(reason.into()));
         } else {
             self.actions.push(Action::Disconnect(connection));
@@ -371,7 +385,7 @@ impl Replica {
             PeerMessage::Read(number, index, call) => {
                 let follows =
                     base.phase() == Phase::Joined && base.consensus.leader() == Some(from);
-                if follows && !has_wrong_state {
+                if follows && !has_wrong_state && !base.facts().awaits_upgrade() {
                     requests.handle_delegated(from, number, index, call);
                 } else {
                     actions.send(from, PeerMessage::ReadsDropped);
@@ -414,6 +428,7 @@ impl Replica {
             PeerMessage::Migrated(id, result) => {
                 self.handle_migration(from, (id, Stage::Background), result);
             }
+            PeerMessage::Unable(id, reason) => self.handle_inability(from, id, reason),
             PeerMessage::LongLog => self.snapshots.disks_mut().handle_long_log(from, now),
             PeerMessage::Disk(needs) => self.snapshots.disks_mut().handle_report(from, needs, now),
             PeerMessage::MachineDigest(at, digest, answers) => {
@@ -433,7 +448,7 @@ impl Replica {
         // That worker waits for the commit.
         base.consensus.followers_wait();
         let facts = base.facts();
-        let is_unable = health.lacks_worker() || copies.is_repairing();
+        let is_unable = health.lacks_worker() || facts.awaits_upgrade() || copies.is_repairing();
         let is_undecided = report.attempt >= facts.machine.state().containment.undecided;
         if is_unable
             && is_undecided
@@ -492,11 +507,11 @@ impl Replica {
     }
 
     fn handle_restored(&mut self, result: Result<(), ExternalError>) {
+        self.stop_awaiting(Environment::Checked);
         match result {
             Ok(()) => {
                 self.health.end_restore();
                 self.peers.code_loaded();
-                self.health.set_loading_code(false);
             }
             Err(reason) => {
                 let may_wait = self.base.facts().other_voters_with_objects().next().is_some()
@@ -505,6 +520,40 @@ impl Replica {
                     self.stop(Err(FatalError::WorkerRestore(reason)));
                 }
             }
+        }
+    }
+
+    /// The present code does not load on this host.
+    fn handle_unloadable_code(&mut self, reason: ExternalError) {
+        if !self.base.config().awaits_upgrade {
+            return self.handle_restored(Err(reason));
+        }
+        self.health.cancel_restore();
+        self.peers.code_loaded();
+        self.await_upgrade(reason);
+    }
+
+    fn await_upgrade(&mut self, reason: ExternalError) {
+        if !self.base.facts().awaits_upgrade() {
+            self.actions.note(Level::WARN, awaiting::notice(&reason));
+        }
+        self.base.environment = Environment::Other(reason);
+    }
+
+    fn stop_awaiting(&mut self, environment: Environment) {
+        if self.base.facts().awaits_upgrade() {
+            self.actions.note(Level::INFO, "this replica no longer awaits an upgrade");
+            // The steps have waited for a worker that did not exist, which is no fault of this host.
+            self.health.reset(self.base.now());
+        }
+        self.base.environment = environment;
+    }
+
+    /// That replica can't take part in an upgrade.
+    fn handle_inability(&mut self, of: ReplicaId, id: UpgradeId, reason: ExternalError) {
+        self.upgrades.record_inability(of, id, reason);
+        if of == self.base.id() || self.base.facts().is_serving_leader() {
+            self.advance_upgrade();
         }
     }
 
@@ -624,7 +673,24 @@ impl Replica {
 
 /// What concerns several components.
 impl Replica {
+    /// Starts the next stage of the pending upgrade on this replica, if there is one.
+    fn prepare_upgrade(&mut self) {
+        let store = self.store_use();
+        self.upgrades.prepare(store, self.base.facts(), &mut self.actions);
+    }
+
+    fn store_use(&self) -> StoreUse {
+        if self.copies.is_repairing() || self.snapshots.stored_index().is_none() {
+            StoreUse::Replacing
+        } else {
+            StoreUse::Settled
+        }
+    }
+
     fn advance_upgrade(&mut self) {
+        if self.base.machine.pending_upgrade().is_some() {
+            self.prepare_upgrade();
+        }
         let facts = self.base.facts();
         let decision = upgrades::cancel_if_abandoned(facts, |call| self.requests.is_awaited(call))
             .or_else(|| self.upgrades.report_or_decide(facts, &mut self.actions));
@@ -1146,8 +1212,11 @@ impl Replica {
     fn propose_change(&mut self) {
         let (problems, facts) = (self.health.reported(), self.base.facts());
         // A silent member may have the only usable copy, and would discard it after its removal.
-        let silent =
-            if self.health.is_worker_stuck() { SilentMembers::Keep } else { SilentMembers::Remove };
+        let silent = if self.health.is_worker_stuck() || facts.awaits_upgrade() {
+            SilentMembers::Keep
+        } else {
+            SilentMembers::Remove
+        };
         if let Some(change) = self.membership.next_change(problems, silent, facts) {
             self.base.consensus.propose_change(&change);
         }

@@ -89,7 +89,13 @@ impl UpgradeRequest {
     pub fn to_arguments(&self) -> Arguments {
         let timeout_ms = i64::try_from(self.timeout.as_millis()).unwrap_or(i64::MAX);
         let mut positional = vec![self.code.to_value(), Value::Int(timeout_ms)];
-        if self.options != UpgradeOptions::default() {
+        if let Some(repeats) = &self.options.conversion {
+            positional.extend([
+                to_value(&self.changes),
+                to_value(&self.options),
+                to_value(repeats),
+            ]);
+        } else if self.options != UpgradeOptions::default() {
             positional.extend([to_value(&self.changes), to_value(&self.options)]);
         } else if self.changes != ClassChanges::default() {
             positional.push(to_value(&self.changes));
@@ -108,6 +114,10 @@ impl UpgradeRequest {
             [] => Default::default(),
             [changes] => (unless_default(changes)?, UpgradeOptions::default()),
             [changes, options] => (from_value(changes)?, unless_default(options)?),
+            [changes, options, repeats] => {
+                let conversion = Some(from_value(repeats)?);
+                (from_value(changes)?, UpgradeOptions { conversion, ..from_value(options)? })
+            }
             _ => return None,
         };
         let timeout = Duration::from_millis(timeout_ms.unsigned_abs());

@@ -130,6 +130,22 @@ pub struct UpgradeOptions {
     pub direction: Direction,
     /// The bytes of records that the fullest disk has the space to copy, and its member.
     pub copy_limit: Option<(u64, Address)>,
+    /// Makes the upgrade a *conversion*, for which no replica needs a worker with the old code. This
+    /// needs version 5, whose requests and states encode it after the rest.
+    #[serde(skip)]
+    pub conversion: Option<Repeats>,
+}
+
+/// What a conversion may run again with the new code. A replica converts its last checkpoint, and then
+/// runs the steps that follow that checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Repeats {
+    /// Nothing. A voter still runs the old code, and the replicas take a last checkpoint from it.
+    Nothing,
+    /// Timers and the ends of sessions, unless they may have answered a waiting call.
+    Timers,
+    /// All steps, although clients may have got other answers from the old code.
+    Calls,
 }
 
 /// Whether an upgrade undoes the last one.
@@ -283,4 +299,6 @@ pub enum UpgradeError {
     Overtaken,
     #[error("it was only a rehearsal, and found no problem")]
     Rehearsed,
+    #[error("an upgrade needs most of the voters with objects, but these can't take part:\n{0}")]
+    TooFewAble(String),
 }

@@ -196,6 +196,7 @@ impl ClientConnection {
                 | Request::Keys(_)
                 | Request::Tables(_)
                 | Request::TryCode(_)
+                | Request::LastCheckpoint
                 | Request::Backup => {
                     panic!("not part of this script")
                 }

@@ -21,17 +21,6 @@ use crate::replica_connection::ReplicaConnection;
 /// Maximum bytes of one write of the file.
 pub(crate) const BUFFER_BYTES: usize = 256 << 10;
 
-/// Requests a backup from a replica, and writes it to what `open` returns once it arrives. Returns
-/// its metadata, its state, the bytes of its object, and the writer. Errors name `file`.
-pub(crate) fn download<W: Write>(
-    cluster: &ClusterOptions,
-    timeout: Duration,
-    file: &Path,
-    open: impl FnOnce() -> W,
-) -> Result<(SnapshotMetadata, Snapshot, Option<u64>, W), Failure> {
-    request_backup(&mut connect(cluster, timeout)?, &Request::Backup, timeout, file, open)
-}
-
 /// Connects to a replica that can send a backup.
 pub(crate) fn connect(
     cluster: &ClusterOptions,
@@ -42,7 +31,8 @@ pub(crate) fn connect(
     ReplicaConnection::open(&first_ready(&boot, timeout).unwrap_or(boot), timeout)
 }
 
-/// Like [`download`], on an open connection. `request` is [`Request::Backup`] or [`Request::Tables`].
+/// Sends a `request` such as [`Request::Backup`], and writes the backup to what `open` returns once it
+/// arrives. Returns its metadata, its state, the bytes of its object, and the writer. Errors name `file`.
 #[expect(clippy::wildcard_enum_match_arm, reason = "other answers are ignored")]
 pub(crate) fn request_backup<W: Write>(
     connection: &mut ReplicaConnection,

@@ -118,6 +118,13 @@ pub(crate) struct Options {
     /// python3.
     #[arg(long)]
     python: Vec<PathBuf>,
+    /// Stay a voter if this host has another Python or other packages than the cluster
+    ///
+    /// The replica then stores the log and votes, but runs no methods until `concoord upgrade` switches
+    /// the cluster to its Python and packages. It is ready only while two other voters run methods.
+    /// Without this option, such a replica refuses to start.
+    #[arg(long, conflicts_with = "alone")]
+    await_upgrade: bool,
     /// Which releases of its Python packages a new cluster accepts [default: exact, or the rule of
     /// the backup]
     #[arg(long, value_parser = package_rule(), value_name = "RULE")]
@@ -528,9 +535,11 @@ async fn serve(
             report_serving(&address, is_witness);
         }
     };
+    let may_await_upgrade = config.awaits_upgrade;
     let running = concoord_server::run(listener, config, on_serving, stop);
     // The address in `-b` may be wrong, so print regularly why the replica still waits.
-    let joining = report_waiting(boot.as_deref(), &address, may_create, &is_serving);
+    let joining =
+        report_waiting(boot.as_deref(), &address, may_create, may_await_upgrade, &is_serving);
     let ended = tokio::select! {
         ended = running => ended,
         () = joining => unreachable!("it never returns"),
@@ -598,6 +607,7 @@ async fn report_waiting(
     boot: Option<&str>,
     address: &Address,
     may_create: bool,
+    may_await_upgrade: bool,
     is_serving: &Cell<bool>,
 ) {
     let started = Instant::now();
@@ -615,6 +625,11 @@ async fn report_waiting(
             note(
                 "Waiting for the key of the cluster. Run on a member: `concoord key show | ssh HOST concoord key add`",
             );
+        } else if started.elapsed() >= REMINDER_INTERVAL && may_await_upgrade {
+            note(format!(
+                "Not ready yet; `concoord status` has the reason. If it does not list {address}, \
+                 the leader can't connect to that address."
+            ));
         } else if started.elapsed() >= REMINDER_INTERVAL {
             note(format!(
                 "Still joining. The leader must be able to connect to {address}; its log says if it \
@@ -648,6 +663,7 @@ fn configure(
     warn_of_tiny_quotas(config.quotas);
     config.learner = options.learner;
     config.stays_alone = options.alone;
+    config.awaits_upgrade = options.await_upgrade;
     config.conversions.may_use_files = options.convert_to_files;
     config.conversions.repeats_calls = options.repeat_calls;
     if let Some(boot) = boot {

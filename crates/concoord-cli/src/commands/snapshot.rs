@@ -9,7 +9,7 @@ use std::time::Duration;
 use concoord_auth::{KeyStore, Signed};
 use concoord_core::format::durable::{Content, Snapshot, SnapshotSummary};
 use concoord_os::Compat;
-use concoord_protocol::message::SnapshotMetadata;
+use concoord_protocol::message::{Request, SnapshotMetadata};
 use concoord_server::node::config::{Backup, FieldMatching};
 use concoord_server::storage::BackupFile;
 use concoord_store::Export;
@@ -19,12 +19,13 @@ use self::restore_options::RestoreOptions;
 use crate::backup::backup_io::BackupOutput;
 use crate::backup::folder_source::{FolderCopy, FolderOptions};
 use crate::backup::source::{AtOption, Source};
-use crate::backup::transfer::{BUFFER_BYTES, download, not_written};
+use crate::backup::transfer::{BUFFER_BYTES, connect, not_written, request_backup};
 use crate::commands::replica;
 use crate::exit::{EXIT_CODES, Failure};
 use crate::options::cluster::{ClusterOptions, KeyOption};
 use crate::options::parse::{file_or_stream, seconds};
 use crate::output::{fields, note, note_result, say_result};
+use crate::replica_connection::ReplicaConnection;
 use crate::text::time::utc;
 
 #[derive(Debug, clap::Subcommand)]
@@ -180,6 +181,19 @@ pub(crate) fn write_backup(
     cluster: &ClusterOptions,
     timeout: Duration,
 ) -> Result<Json, Failure> {
+    let connection = connect(cluster, timeout)?;
+    write_requested_backup(output, file, cluster, connection, &Request::Backup, timeout)
+}
+
+/// Like [`write_backup`], for the backup that `request` asks of one replica.
+pub(crate) fn write_requested_backup(
+    output: BackupOutput,
+    file: &Path,
+    cluster: &ClusterOptions,
+    mut connection: ReplicaConnection,
+    request: &Request,
+    timeout: Duration,
+) -> Result<Json, Failure> {
     let key_file = cluster.credentials()?.path();
     let mut signer = None;
     let sign = || {
@@ -190,7 +204,8 @@ pub(crate) fn write_backup(
         signer = key.map(|key| key.public().id());
         Signed::new(key, BufWriter::with_capacity(BUFFER_BYTES, output))
     };
-    let (metadata, snapshot, object, signed) = download(cluster, timeout, file, sign)?;
+    let (metadata, snapshot, object, signed) =
+        request_backup(&mut connection, request, timeout, file, sign)?;
     finish(signed).map_err(|error| not_written(file, &error))?;
     describe(&metadata, &snapshot, object, signer)
 }

@@ -25,6 +25,7 @@ use crate::text::history_status;
 use crate::text::host_status::{self, Verdict};
 use crate::text::time::{ago, in_words, utc};
 use crate::text::token_status;
+use crate::text::upgrade_status;
 
 /// Maximum number of classes in the line that describes the cluster.
 const CLASSES_SHOWN_MAX: usize = 6;
@@ -100,6 +101,7 @@ fn show(options: &Options) -> Result<(), Failure> {
             history_status::to_line(&histories),
             disk_status::to_line(&disks),
             archive_status::to_line(&archives, serving_leader),
+            upgrade_status::to_line(view, answers),
         ];
         let lines: Vec<_> = lines.into_iter().flatten().collect();
         let difference_lines = differences::to_lines(&differences);
@@ -361,6 +363,7 @@ fn member_to_json(answered: &Answered<'_>, leader: Option<&Address>) -> Json {
             "durable": member.durable,
             "versions": status.replica.versions,
             "ready": status.ready,
+            "awaits_upgrade": status.awaits_upgrade(),
             "reason": status.reason,
             "view": status.view.as_ref().map(|view| view.number),
             "term": status.term,

@@ -2,6 +2,7 @@
 //! and removes classes.
 
 mod backups;
+mod conversion;
 mod earlier_files;
 mod former_names;
 pub(crate) mod new_code;
@@ -33,6 +34,7 @@ use concoord_server::hosting::python_process;
 use serde_json::{Value as Json, json};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
+use self::conversion::Voters;
 pub(crate) use self::new_code::CLASS_PART;
 use self::plan::{Cluster, Plan, Wanted};
 use self::progress::Progress;
@@ -59,8 +61,8 @@ static IS_INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 #[command(after_long_help = EXIT_CODES, group = clap::ArgGroup::new("removal").args(["remove", "rollback"]))]
 pub(crate) struct Options {
     /// Classes such as booking.Booking or Schedule, or modules. Classes that the cluster lacks are
-    /// added. All hosted classes change together
-    #[arg(value_name = "CLASS", required_unless_present_any = ["rename", "remove", "packages", "rollback", "repeat_calls"])]
+    /// added. All hosted classes change together. A switch of Python or packages needs no class
+    #[arg(value_name = "CLASS")]
     classes: Vec<String>,
     /// Give a hosted class, or one of values or exceptions, a new name or module. Its old name stays valid.
     /// `old.*=new.*` moves all values and exceptions of a module
@@ -91,8 +93,16 @@ pub(crate) struct Options {
     #[arg(long, conflicts_with = "dry_run")]
     rehearse: bool,
 
-    /// Before a migration, save a backup in this folder; for `concoord dev` and `concoord.open`
-    #[arg(long, hide = true)]
+    /// Wait until most voters have this Python and these packages, and then switch to them
+    ///
+    /// Run the command in the new environment, during a rolling update of replicas that have
+    /// --await-upgrade.
+    #[arg(long, conflicts_with_all = ["rename", "removal", "dry_run"])]
+    wait: bool,
+    /// Before a migration, save a backup in this folder
+    ///
+    /// An upgrade that replicas await always saves one, by default in ./concoord-backups.
+    #[arg(long, value_name = "FOLDER")]
     backups: Option<PathBuf>,
 
     /// Return to the code before the last upgrade
@@ -103,8 +113,11 @@ pub(crate) struct Options {
     #[arg(long, requires = "rollback", conflicts_with_all = ["classes", "rename", "remove", "packages"])]
     force: bool,
 
-    /// For a folder that was not closed normally, and whose Python or packages have changed since:
-    /// keep a copy of the folder, and repeat its last calls with the present ones
+    /// Repeat the calls after the last checkpoint with the present Python and packages
+    ///
+    /// This is for a folder that was not closed normally, and for a cluster in which no replica has the
+    /// former Python and packages any more. The calls may compute other results than their clients got.
+    /// The command keeps a copy of a folder, or a backup of a cluster's last checkpoint.
     #[arg(long, conflicts_with_all = [
         "classes", "rename", "removal", "packages", "dry_run", "rehearse", "tasks", "timeout", "json"
     ])]
@@ -139,6 +152,13 @@ impl Options {
         Wanted { classes, rename, remove, delete_objects: *delete_objects }
     }
 
+    /// Whether the command line says nothing about what to change.
+    fn names_nothing(&self) -> bool {
+        let changes_classes =
+            !self.classes.is_empty() || !self.rename.is_empty() || !self.remove.is_empty();
+        !changes_classes && self.packages.is_none() && !self.rollback
+    }
+
     const fn report(&self) -> Report {
         match (self.events, self.json) {
             (true, _) => Report::Events,
@@ -164,13 +184,57 @@ fn old_and_new(text: &str) -> Result<(String, String), &'static str> {
 }
 
 pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), Failure> {
-    if options.repeat_calls {
-        return repeated_calls::run(&options.cluster, options.python.clone().or(installed));
+    let folder = options.cluster.folder();
+    if options.repeat_calls
+        && let Some(folder) = &folder
+    {
+        if options.wait || options.backups.is_some() {
+            return Err(Failure::usage(
+                "a folder needs neither --wait nor --backups for --repeat-calls",
+            ));
+        }
+        return repeated_calls::run(folder, &options.cluster, options.python.clone().or(installed));
     }
-    options.report().during(|| plan_and_carry_out(options, installed.as_deref()))
+    let boot = options.cluster.bootstrap();
+    // The replica of a folder never awaits an upgrade.
+    let mut voters =
+        if folder.is_some() || options.events { Voters::default() } else { Voters::ask(&boot) };
+    if options.names_nothing() && !options.wait && !voters.any_awaits() {
+        return Err(Failure::usage(if options.repeat_calls {
+            "--repeat-calls needs a folder, as in -b ./data, or replicas that await an upgrade"
+        } else {
+            "name a CLASS, as in `concoord upgrade shop.Product`: no replica awaits an upgrade"
+        }));
+    }
+    options.report().during(|| {
+        loop {
+            voters.check_release()?;
+            let Ending::LacksVoters(failure) =
+                plan_and_carry_out(options, installed.as_deref(), &voters)?
+            else {
+                return Ok(());
+            };
+            if !options.wait {
+                return Err(failure);
+            }
+            note(format!("Not yet: {}", failure.message));
+            voters = voters.wait_for_more(&boot, &IS_INTERRUPTED)?;
+        }
+    })
 }
 
-fn plan_and_carry_out(options: &Options, installed: Option<&Path>) -> Result<(), Failure> {
+/// How an attempt at an upgrade has ended, unless it has failed for good.
+enum Ending {
+    Done,
+    /// Too few voters have the Python and the packages of the command so far.
+    LacksVoters(Failure),
+}
+
+fn plan_and_carry_out(
+    options: &Options,
+    installed: Option<&Path>,
+    voters: &Voters,
+) -> Result<Ending, Failure> {
     let client_options = ClientOptions { timeout: ANSWER_TIMEOUT, ..ClientOptions::default() };
     let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
     let code = cluster_classes::code(&client)?;
@@ -205,7 +269,28 @@ fn plan_and_carry_out(options: &Options, installed: Option<&Path>) -> Result<(),
         }
     }
     let refusal = report_findings(options, &findings, &plan, &python)?;
-    carry_out(options, &client, &cluster, (&plan, &new), refusal)?;
+    if voters.conversion(options.repeat_calls).is_none() {
+        let switches = switches(old, &new);
+        // With --python, the hosts may have both environments.
+        let expects_rollout = options.wait
+            || voters.any_awaits()
+                && options.python.is_none()
+                && !options.rollback
+                && !options.dry_run;
+        if expects_rollout && !switches.is_empty() {
+            return Ok(Ending::LacksVoters(voters.too_few(&switches)));
+        }
+    } else if !plan.changes.renamed.is_empty() || !plan.changes.removed.is_empty() {
+        let text = "most voters await a switch of Python or packages, which can't rename or remove a \
+                    class: do that in a later upgrade";
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    match carry_out(options, &client, &cluster, (&plan, &new), voters, refusal) {
+        Err(failure) if voters.may_pass_later(&failure) => {
+            return Ok(Ending::LacksVoters(failure));
+        }
+        result => result?,
+    }
     // This comes last, since it needs a worker that answers, and a fix must not wait for it.
     if old.has(new_code::JOBS)
         && new.has(new_code::JOBS)
@@ -218,7 +303,7 @@ fn plan_and_carry_out(options: &Options, installed: Option<&Path>) -> Result<(),
     } else if options.rollback && new.has(new_code::JOBS) {
         note("Note: a rollback does not check the stored jobs.");
     }
-    Ok(())
+    Ok(Ending::Done)
 }
 
 /// Prints the warnings about the new code. Fails if the code is refused, but returns the reason in
@@ -257,12 +342,17 @@ fn carry_out(
     client: &Client,
     cluster: &Cluster,
     (plan, new): (&Plan, &Code),
+    voters: &Voters,
     refusal: Option<String>,
 ) -> Result<(), Failure> {
     let &Cluster { code: ref old, is_version_1, .. } = cluster;
     let mut changed = Vec::from_iter(new.fingerprint.differing(&old.fingerprint));
     changed.retain(|name| !name.starts_with(CLASS_PART) && *name != FORMER_NAMES);
-    let mut refusal = check_switches(options, &changed, old, new)?.or(refusal);
+    let conversion = voters.conversion(options.repeat_calls);
+    // The hosts that await a conversion confirm the switch.
+    let switch_refusal =
+        if conversion.is_some() { None } else { check_switches(options, &changed, old, new)? };
+    let mut refusal = switch_refusal.or(refusal);
     let mut steps = class_changes(plan, cluster);
     steps.extend(absences(old, new));
     steps.extend(former_names::changes(old, new));
@@ -274,6 +364,7 @@ fn carry_out(
         let mut request =
             UpgradeRequest { changes, ..UpgradeRequest::of(new.clone(), options.timeout) };
         request.options.direction = options.direction();
+        request.options.conversion = conversion;
         requests.push(request);
     }
     if new.interfaces.is_empty() && !new.is_empty() && !options.rehearse {
@@ -282,7 +373,7 @@ fn carry_out(
     }
 
     if refusal.is_none() {
-        refusal = look_ahead(client, options, old, &requests)?;
+        refusal = look_ahead(client, options, old, &requests, voters)?;
     }
 
     let (steps, classes) = (steps.join("; "), options.classes.join(" and "));
@@ -319,17 +410,25 @@ fn carry_out(
             }
             let what =
                 if plan.changes_classes() || classes.is_empty() { "the cluster" } else { &classes };
-            match taken.as_secs_f64() {
-                seconds if options.rehearse => {
-                    format!("the rehearsal succeeded in {seconds:.1} s, and changed nothing")
-                }
-                seconds if options.rollback => format!("rolled back in {seconds:.1} s"),
-                seconds => format!("upgraded {what} in {seconds:.1} s"),
-            }
+            success_text(options, what, taken)
         }
     };
     options.report().result(&result, &text);
+    if conversion.is_some() && result.get("upgraded") == Some(&Json::Bool(true)) {
+        voters.note_remaining_hosts();
+    }
     Ok(())
+}
+
+/// Says that the upgrade of `what`, its rehearsal or a rollback has succeeded.
+fn success_text(options: &Options, what: &str, taken: Duration) -> String {
+    match taken.as_secs_f64() {
+        seconds if options.rehearse => {
+            format!("the rehearsal succeeded in {seconds:.1} s, and changed nothing")
+        }
+        seconds if options.rollback => format!("rolled back in {seconds:.1} s"),
+        seconds => format!("upgraded {what} in {seconds:.1} s"),
+    }
 }
 
 /// Returns the changes of the classes that the command names, and the code in the local files.
@@ -341,6 +440,13 @@ fn plan_from_files(
 ) -> Result<(Plan, Code, Findings), Failure> {
     let is_version_1 = cluster.is_version_1;
     let mut classes = class_modules::expand(&options.classes, &cluster.names, python)?;
+    if options.names_nothing() {
+        classes = cluster.code.classes();
+        // `Jobs` changes only if it is named, or if no other class can bring the new environment.
+        if classes.len() > 1 {
+            classes.retain(|class| class != new_code::JOBS);
+        }
+    }
     // A module may still define a class that this command removes.
     let is_removed = |class: &String| {
         let mut removed = options.remove.iter();
@@ -438,12 +544,14 @@ fn check_switches(
     }
 }
 
-/// Rehearses for `--backups`, or for a dry run. Returns why the cluster would refuse the latter.
+/// Saves a backup if one is due, or rehearses for a dry run. Returns why the cluster would refuse the
+/// latter.
 fn look_ahead(
     client: &Client,
     options: &Options,
     old: &Code,
     requests: &[UpgradeRequest],
+    voters: &Voters,
 ) -> Result<Option<String>, Failure> {
     let Some(first) = requests.first().filter(|it| !it.code.is_empty()) else { return Ok(None) };
     if options.dry_run {
@@ -456,8 +564,12 @@ fn look_ahead(
             }
         };
     }
-    if let Some(folder) = &options.backups
-        && !options.rehearse
+    if options.rehearse {
+        return Ok(None);
+    }
+    if first.options.conversion.is_some() {
+        voters.save_backup(options.backups.as_deref(), &options.cluster, options.report())?;
+    } else if let Some(folder) = &options.backups
         && may_migrate(client, options, old, first)?
     {
         let runs_migration = has_new_migration(old, &first.code);
@@ -532,7 +644,7 @@ fn perform(
     let limits =
         disks.into_iter().filter_map(|(address, it)| Some((it.copyable?, address.clone())));
     let copy_limit = limits.min_by_key(|(bytes, _)| *bytes);
-    first.options = UpgradeOptions { is_rehearsal, direction: first.options.direction, copy_limit };
+    first.options = UpgradeOptions { is_rehearsal, copy_limit, ..first.options.clone() };
     note(notice);
     let progress = Progress { boot, view, code: first.code.digest() };
     let show = |line: &str| {
@@ -594,8 +706,9 @@ fn refuse_switches(changed: &[&str], old: &Code, new: &Code) -> Result<(), Failu
         return Ok(());
     }
     let mut text = format!(
-        "this would switch {}: run the command in the cluster's environment, or confirm the \
-         switch by naming the new one with --python",
+        "this would switch {}: run the command in the cluster's environment, or add --wait \
+         during a rolling update. If the hosts have both environments, confirm the switch by naming \
+         the new one with --python",
         switches.join(", ")
     );
     let mut versions = changed.iter().filter_map(|name| versions(name, old, new));
@@ -670,6 +783,12 @@ fn check_releases(view: &View) -> Result<Option<&'static str>, Failure> {
     };
     let advice = "finish the release upgrade first. `concoord members` shows the versions";
     Err(Failure::new(Exit::Refused, format!("{state}: {advice}")))
+}
+
+/// Describes each change of what the hosts provide.
+fn switches(old: &Code, new: &Code) -> Vec<String> {
+    let changed = new.fingerprint.differing(&old.fingerprint).into_iter();
+    changed.filter_map(|name| switch(name, old, new)).collect()
 }
 
 /// Describes a change of what the hosts provide, as in `Python from 3.11 to 3.12`.

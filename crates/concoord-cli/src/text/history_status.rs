@@ -30,7 +30,7 @@ pub(crate) fn ask<'a>(
         let client = Client::of_replica(&with_address(boot, &member.address), options).ok()?;
         Some((member.address.clone(), client.history_status().ok()?.usage))
     };
-    answers.filter(|(member, status)| status.ready && !member.witness).filter_map(ask).collect()
+    answers.filter(|(_, status)| status.serves_calls()).filter_map(ask).collect()
 }
 
 /// Describes the longest history. Returns `None` if no member has answered.

@@ -16,6 +16,7 @@ use crate::member_statuses::Answered;
 use crate::options::cluster::with_address;
 use crate::replica_connection::ReplicaConnection;
 use crate::text::link_faults::{self, LinkReport};
+use crate::text::upgrade_status;
 
 /// A flapping link is still named after this time without an outage, but its host counts as healthy.
 const CALM_LINK: Duration = Duration::from_secs(30);
@@ -88,7 +89,9 @@ impl<'a> Verdict<'a> {
         let serves = answers.iter().any(|(member, _, answer)| {
             !member.witness && answer.as_ref().is_ok_and(|status| status.ready)
         });
-        let tolerance = match spare(voters.clone().filter(is_well), count) {
+        let tolerance = match spare(voters.clone().filter(is_well), count)
+            .min(upgrade_status::spare_workers(answers))
+        {
             _ if !serves => Tolerance::Down,
             _ if spare(voters, count) == 0 => Tolerance::TooSmall,
             0 => Tolerance::AtRisk,

@@ -54,6 +54,19 @@ impl RequestList {
         self.all.push_back(request);
     }
 
+    /// Returns the steps, with their skipped units, and the unanswered reads, all in their order.
+    pub(super) fn steps_and_reads(&self) -> Self {
+        let mut copy = Self::default();
+        for request in &self.all {
+            if matches!(request, ToWorker::Apply { .. } | ToWorker::Read { .. }) {
+                copy.push(request.clone());
+            }
+        }
+        copy.skipped.clone_from(&self.skipped);
+        copy.skipped.retain(|number, _| self.step(*number).is_some());
+        copy
+    }
+
     /// Returns the next request for the worker.
     pub(super) fn next(&self) -> Option<&ToWorker> {
         self.all.get(self.sent)

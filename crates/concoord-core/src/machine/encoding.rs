@@ -8,7 +8,7 @@ use bytes::Bytes;
 use concoord_protocol::builtin;
 use concoord_protocol::call::CallId;
 use concoord_protocol::classes::ClassChanges;
-use concoord_protocol::code::{Code, Migration};
+use concoord_protocol::code::{Code, Migration, Repeats, UpgradeOptions};
 use concoord_protocol::quota::PerQuota;
 use concoord_protocol::version::{Version, Versions};
 use concoord_protocol::worker::Salt;
@@ -127,6 +127,8 @@ struct Version5 {
     /// The salt of the pending upgrade. A new leader may have replaced `salt` since the upgrade began.
     upgrade_salt: Option<Salt>,
     restores: Restores,
+    /// Whether the pending upgrade is a conversion.
+    conversion: Option<Repeats>,
 }
 
 impl CapturedState {
@@ -151,7 +153,7 @@ impl CapturedState {
             decode(encoded)?
         };
         let Version4 { rewound_ms, counted_reads } = version4;
-        let Version5 { salt, upgrade_salt, restores } = version5;
+        let Version5 { salt, upgrade_salt, restores, conversion } = version5;
         let (state, sessions, late, containment, disks, previous_code, options, erasures, age) =
             version3;
         let mut state =
@@ -162,7 +164,7 @@ impl CapturedState {
             upgrade.migration.salt = upgrade_salt;
         }
         if let (Some(upgrade), Some(options)) = (&mut state.upgrade, options) {
-            upgrade.migration.options = options;
+            upgrade.migration.options = UpgradeOptions { conversion, ..options };
         }
         (state.quotas.disks, state.events.rules.age) = (disks, age);
         Ok(Self { state, sessions, objects, late })
@@ -194,7 +196,8 @@ impl CapturedState {
             }
             let upgrade_salt = upgrade.as_ref().and_then(|it| it.migration.salt);
             let restores = state.restores.without_records();
-            let version5 = Version5 { salt: state.salt, upgrade_salt, restores };
+            let conversion = options.and_then(|it| it.conversion);
+            let version5 = Version5 { salt: state.salt, upgrade_salt, restores, conversion };
             return encode(&(version3, version4, version5), objects);
         }
         if state.has_store() {

@@ -61,6 +61,21 @@ pub(crate) struct HostedSteps {
     event_rules: VecDeque<(u64, StepRules)>,
     /// The names of the object that each unfinished erasure concerns, by the number of its step.
     pub(super) erased: BTreeMap<u64, Vec<ObjectName>>,
+    pub(super) since_load: SinceLoad,
+}
+
+/// What the log has done to the hosted objects since this replica loaded its state. Without a worker,
+/// the store lacks all of that.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct SinceLoad {
+    /// Whether there is any step.
+    pub(crate) has_steps: bool,
+    /// The number of steps from which a client may have got an answer.
+    pub(crate) answering_steps: u64,
+    /// Whether an upgrade has replaced the code.
+    pub(crate) has_new_code: bool,
+    /// Whether the loaded state has calls that wait at hosted objects. Any step may then answer one.
+    pub(super) had_parked_calls: bool,
 }
 
 /// A step that the log skips.
@@ -218,6 +233,10 @@ impl HostedSteps {
             self.event_rules.push_back((number, StepRules { rules, catalog: Arc::clone(catalog) }));
         }
         self.last_step = unfinished.step;
+        self.since_load.has_steps = true;
+        if step.call().is_some() || self.since_load.had_parked_calls {
+            self.since_load.answering_steps += 1;
+        }
         self.bytes += unfinished.bytes + STEP_BYTES;
         self.sent_bytes += unfinished.bytes as u64;
         self.unfinished.push_back((number, unfinished));
@@ -390,6 +409,10 @@ impl HostedSteps {
     /// Returns the entry of the unfinished step with that number.
     pub(crate) fn index_of(&self, number: u64) -> Option<u64> {
         self.get(number).map(|step| step.index)
+    }
+
+    pub(crate) const fn since_load(&self) -> SinceLoad {
+        self.since_load
     }
 
     /// Returns how many steps the worker has not finished.

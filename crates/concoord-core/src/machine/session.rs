@@ -371,6 +371,15 @@ impl Sessions {
         matches!(state, Some(CallState::Parked | CallState::HostedParked))
     }
 
+    /// Returns whether any call is parked at a hosted object.
+    pub(crate) fn has_parked_hosted_calls(&self) -> bool {
+        let is_parked = |id| {
+            let calls = self.open.get(&id).map(|session| &session.calls);
+            calls.is_some_and(|calls| calls.values().any(|call| *call == CallState::HostedParked))
+        };
+        self.ids().any(is_parked)
+    }
+
     /// Records that the worker executes a call.
     pub(crate) fn start(&mut self, id: SessionId, sequence: u64) {
         if let Some(session) = self.open.get_mut(&id) {

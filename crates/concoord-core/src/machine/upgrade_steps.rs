@@ -59,10 +59,15 @@ pub(super) fn begin(
 pub(super) fn pause(at: &mut Applying<'_>, steps: &mut HostedSteps) {
     let Some(upgrade) = at.state.upgrade.as_mut().filter(|it| !it.is_paused) else { return };
     upgrade.is_paused = true;
+    let is_conversion = upgrade.migration.options.conversion.is_some();
     let mut removed = upgrade.migration.changes.removed.clone();
     removed.retain(|class| at.state.catalog.code.has(class));
     if !version1::migrates_dump(at.state) {
         at.checkpoint();
+    }
+    if is_conversion {
+        // The replicas that have no worker take this checkpoint from the leader.
+        at.emit(Effect::Comparison);
     }
     // These are the first steps of the new worker. An abort drops them.
     for class in removed {
@@ -87,7 +92,8 @@ fn check_request(
         .filter(|it| state.view.version >= Version::V3 || it.options == UpgradeOptions::default())
         .filter(|it| {
             state.view.version >= Version::V5 || it.options.direction != Direction::DroppingValues
-        });
+        })
+        .filter(|it| it.options.conversion.is_none() || can_convert(state, &it.changes));
     let UpgradeRequest { code, timeout, mut changes, options } =
         request.ok_or(UpgradeError::InvalidRequest)?;
     changes.renamed.retain(|old, new| catalog.resolve(old) != new);
@@ -104,6 +110,12 @@ fn check_request(
         return Err(UpgradeError::Overtaken);
     }
     Ok(Some(migration))
+}
+
+/// Whether an upgrade with these changes may be a conversion. The steps that a conversion repeats name
+/// their classes, so all classes must keep their names.
+fn can_convert(state: &State, changes: &ClassChanges) -> bool {
+    state.view.version >= Version::V5 && changes.renamed.is_empty() && changes.removed.is_empty()
 }
 
 /// Returns the catalog after that migration, if no object would be deleted by accident.
@@ -158,6 +170,9 @@ pub(super) fn commit(
         // A repeated rollback must not bring the bad code back.
         at.state.previous_code =
             (!options.direction.is_rollback()).then_some(PreviousCode { code, renamed });
+    }
+    if new_code.is_some() {
+        steps.since_load.has_new_code = true;
     }
     at.state.catalog = Arc::new(next);
     at.emit(Effect::Upgraded(new_code, spared));

@@ -9,6 +9,7 @@ mod actions;
 mod agreed_time;
 mod borrows;
 mod clock;
+mod environment;
 mod facts;
 mod health_reports;
 mod liveness;
@@ -25,6 +26,7 @@ pub(crate) use self::actions::Actions;
 use self::agreed_time::Reading;
 pub(crate) use self::borrows::{Capturing, Leader, Proposing};
 use self::clock::Clock;
+pub(crate) use self::environment::Environment;
 pub(crate) use self::facts::{Facts, OLDEST_LIVE_VERSION};
 pub(crate) use self::health_reports::HealthReports;
 pub(crate) use self::liveness::Liveness;
@@ -44,6 +46,7 @@ pub(crate) struct Base {
     pub(crate) applied_index: u64,
     pub(crate) liveness: Liveness,
     pub(crate) health_reports: HealthReports,
+    pub(crate) environment: Environment,
 }
 
 impl Base {
@@ -70,13 +73,24 @@ impl Base {
             applied_index: 0,
             liveness: Liveness::default(),
             health_reports: HealthReports::new(config.heartbeat),
+            environment: Environment::Checked,
             config,
         }
     }
 
     pub(crate) const fn facts(&self) -> Facts<'_> {
         let Self { config, phase, clock, consensus, machine, liveness, health_reports, .. } = self;
-        Facts { config, phase: *phase, clock, consensus, machine, liveness, health_reports }
+        let environment = &self.environment;
+        Facts {
+            config,
+            phase: *phase,
+            clock,
+            consensus,
+            machine,
+            liveness,
+            health_reports,
+            environment,
+        }
     }
 
     /// Takes the health reports that have arrived, and derives the agreed time. The clock must have advanced.
@@ -101,8 +115,9 @@ impl Base {
         } else {
             self.facts().serving_leader().map_or(Leader::Unknown, Leader::Other)
         };
+        let runs_methods = self.environment == Environment::Checked;
         let Self { config, machine, clock, consensus, .. } = self;
-        Proposing { config, machine, leader, clock, consensus, actions }
+        Proposing { config, machine, leader, runs_methods, clock, consensus, actions }
     }
 
     pub(crate) const fn capturing<'a>(&'a mut self, actions: &'a mut Actions) -> Capturing<'a> {

@@ -18,11 +18,13 @@ use crate::format::durable::{Content, Snapshot};
 use crate::format::entry::{Command, Times, unpack};
 use crate::machine::{Catalog, Effect, Machine, TABLE};
 use crate::raft::{Committed, GENESIS};
-use crate::replica::base::{Actions, Base};
+use crate::replica::awaiting;
+use crate::replica::base::{Actions, Base, Environment};
 use crate::replica::events::{Action, CodeAction, WorkerAction};
 use crate::replica::membership::Membership;
 use crate::replica::requests::Requests;
 use crate::replica::snapshots::{CheckpointKind, EntryKind};
+use crate::replica::upgrades::AtCommit;
 
 impl Replica {
     /// Applies a committed part of the log.
@@ -70,6 +72,9 @@ impl Replica {
             unpack(data).map_err(|error| FatalError::InvalidEntry(index, error))?;
         let old = Arc::clone(self.base.machine.catalog());
         let command_count = commands.len();
+        // A repair may have ended since the last entry, and this one may commit a conversion.
+        self.prepare_upgrade();
+        let at_commit = self.upgrades.at_commit(self.base.facts());
         let has_changes = !commands.iter().all(Command::only_advances_time);
         let step_before = self.base.machine.steps().last_step();
         self.base.machine.set_times(times);
@@ -78,6 +83,7 @@ impl Replica {
         }
         let (machine, mut effects) = self.machine_at(index);
         effects.expected_calls = command_count;
+        effects.lacks_objects = matches!(at_commit, Some(AtCommit::LacksObjects));
         // Timers that are due fire before the commands.
         machine.begin((index, term), &mut |effect| effects.handle(effect));
         // Apply the commands in order. `Machine` detects calls that have run before.
@@ -100,6 +106,11 @@ impl Replica {
             self.snapshots.code_changed(index);
             self.disconnect_if_requests_are_outdated(&old);
         }
+        if let Some(at_commit) = at_commit
+            && !Arc::ptr_eq(&old.code, self.base.machine.code())
+        {
+            self.conversion_committed(at_commit);
+        }
         if let Some(kind) = checkpoint {
             self.snapshots.checkpoint(
                 (index, term),
@@ -115,11 +126,21 @@ impl Replica {
                 &mut self.actions,
             );
         }
-        self.upgrades.prepare(self.base.facts(), &mut self.actions);
+        self.prepare_upgrade();
         if self.base.phase().has_joined() {
             self.check_overruled_skip();
         }
         Ok(())
+    }
+
+    /// The worker with the old code has ended. Decides whether this replica runs methods from now on.
+    fn conversion_committed(&mut self, at_commit: AtCommit) {
+        self.health.cancel_restore();
+        match at_commit {
+            AtCommit::Converts => self.stop_awaiting(Environment::Checking),
+            AtCommit::LacksEnvironment(reason) => self.await_upgrade(reason),
+            AtCommit::LacksObjects => self.await_upgrade(awaiting::NOT_CONVERTED.into()),
+        }
     }
 
     /// Returns the state machine, and the receiver of its effects for the entry at `index`.
@@ -139,6 +160,7 @@ impl Replica {
             calls: Vec::new(),
             expected_calls: 0,
             checkpoint: None,
+            lacks_objects: false,
         };
         (machine, effects)
     }
@@ -153,7 +175,7 @@ impl Replica {
             let (machine, mut effects) = self.machine_at(index);
             machine.version_raised(index, &mut |effect| effects.handle(effect));
             effects.pass_calls();
-            self.upgrades.prepare(self.base.facts(), &mut self.actions);
+            self.prepare_upgrade();
         }
         let Self { base, actions, peers, membership, snapshots, .. } = self;
         if matches!(change, Change::Promote(_)) && base.view().id().creator == Some(base.id()) {
@@ -200,7 +222,7 @@ impl Replica {
         let Catalog { code, default_class, .. } = &**base.machine.catalog();
         if *code != old.code || !code.is_empty() && *default_class != old.default_class {
             actions.push(CodeAction::Load(Arc::clone(code), default_class.clone()).into());
-            health.set_loading_code(true);
+            base.environment.begin_check();
         }
         let restore = match &snapshot.content {
             Content::Nothing => None,
@@ -218,6 +240,7 @@ impl Replica {
         copies.state_replaced(snapshot.index);
         snapshots.installed(snapshot, &mut base.capturing(actions));
         self.upgrades.snapshot_installed(base.facts(), actions);
+        self.prepare_upgrade();
         self.disconnect_if_requests_are_outdated(&old);
         Ok(())
     }
@@ -248,6 +271,8 @@ struct EntryEffects<'a> {
     expected_calls: usize,
     /// The checkpoint that follows the entry, if any does.
     checkpoint: Option<CheckpointKind>,
+    /// Whether the pending upgrade is a conversion for which this store is not fit.
+    lacks_objects: bool,
 }
 
 impl EntryEffects<'_> {
@@ -297,6 +322,9 @@ impl EntryEffects<'_> {
                 let classes = classes.as_deref().unwrap_or("the classes");
                 let text = format!("upgraded {classes} at entry {}", self.index);
                 self.actions.note(Level::INFO, text);
+                if self.lacks_objects {
+                    self.actions.push(CodeAction::Abort.into());
+                }
                 self.actions.extend(code.map(|code| CodeAction::Commit(code, spared).into()));
             }
             Effect::UpgradeAborted(error) => {

@@ -52,6 +52,9 @@ pub struct Config {
     pub salt: Salt,
     /// Whether this replica serves a folder of `concoord.open` or `concoord dev`, and so is meant to be the only member.
     pub stays_alone: bool,
+    /// Whether this replica stays a member without a worker if the cluster's code does not load here.
+    /// Otherwise the replica stops, unless it has served calls before.
+    pub awaits_upgrade: bool,
     /// The interval of [`Event::Tick`].
     pub tick: Duration,
     /// Silence of the leader after which an election may start. A leader steps down if it has no
@@ -213,6 +216,11 @@ pub enum Event {
     Migrated(UpgradeId, Result<(), ExternalError>),
     /// The worker has restored a snapshot or [loaded other code](CodeAction::Load), or failed to.
     Restored(Result<(), ExternalError>),
+    /// No Python of this host can load the present code, for this reason. The server tries again now and
+    /// then, and [`Event::Restored`] reports a success.
+    NotLoaded(ExternalError),
+    /// No Python of this host can load the new code of this conversion, for this reason.
+    NextNotLoaded(UpgradeId, ExternalError),
     /// The migration for this upgrade has succeeded and spared these classes, or has failed.
     Prepared(UpgradeId, Result<BTreeSet<String>, ExternalError>),
     /// The migration for a committed upgrade has failed, so the worker can't continue. The server
@@ -417,6 +425,10 @@ pub enum CodeAction {
     /// Let a second worker migrate the stored objects into drafts, and again those that later
     /// checkpoints change. [`Event::Migrated`] follows once few are left.
     Migrate(Migration, Version),
+    /// Like `Migrate`, for a conversion: the present worker takes no part. Until `Finish`, a conversion
+    /// outlives `Load` and [`WorkerAction::Open`], and continues with the opened tables. The same
+    /// action follows each `Open`, and begins the conversion again only if it has ended.
+    Convert(Migration, Version),
     /// No object changes after the last checkpoint. Finish that migration. [`Event::Prepared`]
     /// follows.
     Finish,
@@ -425,6 +437,8 @@ pub enum CodeAction {
     Prepare(Migration),
     /// Replace the worker by the second one, which has this code. Later requests wait until the
     /// migration has succeeded. Unfinished snapshots may be lost. Exactly these classes are spared.
+    /// After a conversion, the second worker first runs the steps that the present one has got. Without
+    /// a second worker, later requests wait until `Load` or [`WorkerAction::Open`] cancels them.
     Commit(Arc<Code>, BTreeSet<String>),
     /// Kill the second worker, if there is one.
     Abort,

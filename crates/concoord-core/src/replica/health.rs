@@ -41,7 +41,8 @@ pub(crate) use self::verdicts::Verdicts;
 use crate::format::entry::Command;
 use crate::peer::{HealthProblem, HealthReport, PeerMessage};
 use crate::raft::Candidacy;
-use crate::replica::base::{Actions, Facts, Phase};
+use crate::replica::awaiting;
+use crate::replica::base::{Actions, Environment, Facts, Phase};
 use crate::replica::events::{Action, NamedStep};
 use crate::replica::readiness::{NotReady, Problem, ReportedProblems};
 use crate::replica::space::disks::OwnNeeds;
@@ -96,9 +97,6 @@ pub(crate) struct Health {
     reported: ReportedProblems,
     /// Whether the server was already told, by [`Action::Serving`], that this replica is ready.
     has_reported_serving: bool,
-    /// Whether a new worker is still loading the code of a snapshot. The loading may fail, so the
-    /// replica does not announce yet that it serves.
-    is_loading_code: bool,
 }
 
 /// Why no worker can be started.
@@ -273,7 +271,10 @@ impl Health {
     }
 
     fn health_report(&self, to: ReplicaId, copies: &Copies, facts: Facts<'_>) -> HealthReport {
-        let has_worker = !facts.is_witness() && !self.lacks_worker() && !copies.is_repairing();
+        let has_worker = !facts.is_witness()
+            && *facts.environment == Environment::Checked
+            && !self.lacks_worker()
+            && !copies.is_repairing();
         HealthReport {
             sent_at: facts.now(),
             wall_ms: facts.clock.own_ms(),
@@ -354,18 +355,14 @@ impl Health {
         self.unstored.update(stalled_at, now);
     }
 
-    /// Restarts the measurements after this process was paused, so that the pause does not count as a
-    /// delay.
+    /// Restarts the measurements after this process was paused or has awaited an upgrade, so that this
+    /// time does not count as a delay.
     pub(crate) fn reset(&mut self, now: Duration) {
         self.lag.reset(now);
         self.fitness.reset(now);
         self.surroundings.reset();
         self.unstored.reset(now);
         self.uncommitted.reset(now);
-    }
-
-    pub(crate) const fn set_loading_code(&mut self, is_loading: bool) {
-        self.is_loading_code = is_loading;
     }
 
     /// Tells the server when this replica is ready for the first time.
@@ -376,9 +373,9 @@ impl Health {
         actions: &mut Actions,
     ) {
         if !self.has_reported_serving
-            && !self.is_loading_code
             && facts.phase == Phase::Joined
             && self.not_ready(copies, facts).is_none()
+            && awaiting::not_ready(facts).is_none()
         {
             self.has_reported_serving = true;
             actions.push(Action::Serving);
@@ -387,6 +384,9 @@ impl Health {
 
     /// Returns the worst problem of this replica, if it has one.
     fn problem(&self, copies: &Copies, facts: Facts<'_>) -> Option<Problem> {
+        if facts.awaits_upgrade() && facts.now() >= self.lacks_space_until {
+            return Some(Problem::AwaitsUpgrade);
+        }
         // A leader with a stuck worker keeps reporting that problem, even during its repair. A learner
         // offers its objects for the repair only while the leader reports that it has no worker.
         let needs_learner = facts.is_serving_leader() && self.is_worker_stuck();
@@ -441,8 +441,8 @@ impl Health {
         let is_unfit = matches!(problem, Problem::Unfit(_));
         let logged_at = last.map(|last| last.logged_at);
         let logged_at = logged_at.filter(|at| is_unfit && now < *at + UNFIT_LOG_INTERVAL);
-        // Don't log a problem that comes from `Copies`, which logs its problems itself.
-        if logged_at.is_none() && copies.problem().is_none() {
+        // `Copies` and `awaiting` log their problems themselves.
+        if logged_at.is_none() && copies.problem().is_none() && problem != Problem::AwaitsUpgrade {
             let subject = if is_unfit { "this replica: " } else { "" };
             actions.note(Level::WARN, format!("{subject}{problem}"));
         }
@@ -495,6 +495,12 @@ impl Health {
     /// Records that the problem of the member `id` has ended.
     pub(crate) fn handle_healthy(&mut self, id: ReplicaId) {
         self.reported.forget(id);
+        // Hosted calls wait while a leader has no worker, so it must try at once to transfer leadership.
+        if let Some(report) =
+            self.last_report.as_mut().filter(|it| it.kind == HealthProblem::NoWorker)
+        {
+            report.as_leader = false;
+        }
     }
 
     pub(crate) const fn lag(&self) -> &WorkerLag {
@@ -517,7 +523,7 @@ impl Health {
             if facts.awaits_version_raise() { Some(NotReady::OldVersion) } else { None };
         let reason = self.why_not_ready(copies, facts).or(old_version);
         debug_assert!(
-            reason.is_some() || copies.problem().is_none(),
+            reason.is_some() || copies.problem().is_none() || facts.awaits_upgrade(),
             "a replica that has diverged, or is being repaired, serves no client"
         );
         reason
@@ -541,6 +547,9 @@ impl Health {
             }
             Some(Role::Learner) => return Some(NotReady::CatchingUp),
             None => return Some(NotReady::NoMember),
+        }
+        if !self.has_reported_serving && *facts.environment == Environment::Checking {
+            return Some(NotReady::LoadingCode);
         }
         if let Some(problem) =
             self.problem(copies, facts).filter(|it| self.stops_service(it, facts))
@@ -577,6 +586,8 @@ impl Health {
         // that their locks and leases continue.
         let has_better = || has_healthier_voter(HealthProblem::Slow, &self.reported, facts);
         match problem {
+            // `awaiting` decides which clients such a replica serves.
+            Problem::AwaitsUpgrade => false,
             Problem::SlowWorker(_) => has_better(),
             Problem::Unfit(_) => {
                 self.fitness.log_behind(facts.now()) >= worker_lag::NOT_READY
@@ -632,6 +643,11 @@ impl Health {
         self.missing_worker.take_if(|missing| missing.is_unrecoverable);
     }
 
+    /// The worker will not restore the snapshot, because its code does not load or was replaced.
+    pub(crate) fn cancel_restore(&mut self) {
+        self.lag.end_restore();
+    }
+
     /// Records why no worker can be started, or `None` once one runs.
     pub(crate) fn set_missing_worker(&mut self, reason: Option<ExternalError>) {
         self.missing_worker =
@@ -666,7 +682,6 @@ impl Health {
     pub(crate) fn handle_failed_restore(&mut self, reason: ExternalError) -> bool {
         self.lag.end_restore();
         self.set_unrecoverable(reason);
-        self.is_loading_code = false;
         self.has_reported_serving
     }
 

@@ -28,6 +28,14 @@ pub(crate) enum NotReady {
     /// A witness that will vote once two replicas with objects do.
     SpareWitness,
     CatchingUp,
+    /// The first worker has not loaded the code yet, so the environment may not fit.
+    LoadingCode,
+    /// The replica awaits an upgrade, and only this many other voters run methods.
+    FewRunMethods(usize),
+    /// The replica awaits an upgrade, which the cluster version does not allow.
+    ReleaseFirst,
+    /// The replica has no worker since an upgrade, and is not configured to await the next one.
+    LeftBehind,
     NoMember,
     /// Its store is damaged or differs. It waits for its removal, and then joins again.
     DiscardsStore,
@@ -58,6 +66,16 @@ impl fmt::Display for NotReady {
             Self::Stopping => "the replica is stopping",
             Self::SpareWitness => "the witness will vote once two replicas with objects do",
             Self::CatchingUp => "the replica is catching up with its cluster",
+            Self::LoadingCode => "the replica is loading the cluster's code",
+            Self::FewRunMethods(0) => "no voter runs methods, so hosted calls wait",
+            Self::FewRunMethods(_) => {
+                "only one other voter runs methods, and that voter must not be stopped"
+            }
+            Self::ReleaseFirst => {
+                "the cluster has an earlier release, and a new release of ConCoord needs a rollout \
+                 of its own"
+            }
+            Self::LeftBehind => "the replica was started without --await-upgrade",
             Self::NoMember => "the replica is no longer a member",
             Self::DiscardsStore => {
                 "the store is damaged; the replica copies the state once the others have a quorum \
@@ -106,6 +124,8 @@ pub(crate) enum Problem {
     Repairing,
     /// No worker can be started, for this reason.
     NoWorker(ExternalError),
+    /// The code does not run on this host.
+    AwaitsUpgrade,
     /// See [`HealthProblem::NoSpace`].
     NoSpace,
     /// The disk has not confirmed a write for this time.
@@ -121,7 +141,7 @@ impl Problem {
     pub(crate) const fn kind(&self) -> HealthProblem {
         match self {
             Self::Diverged(_) | Self::Repairing => HealthProblem::NeedsRepair,
-            Self::NoWorker(_) => HealthProblem::NoWorker,
+            Self::NoWorker(_) | Self::AwaitsUpgrade => HealthProblem::NoWorker,
             Self::NoSpace => HealthProblem::NoSpace,
             Self::Unfit(HostFault::FullDisk) => HealthProblem::FullDisk,
             Self::SlowDisk(_) | Self::SlowWorker(_) | Self::Unfit(_) => HealthProblem::Slow,
@@ -137,6 +157,7 @@ impl fmt::Display for Problem {
             }
             Self::Unfit(fault) => fault.fmt(f),
             Self::Repairing => f.write_str("the replica takes the state of the leader"),
+            Self::AwaitsUpgrade => f.write_str("this replica awaits an upgrade"),
             Self::NoWorker(reason) => write!(f, "the object has no worker: {reason}"),
             Self::NoSpace => f.write_str(
                 "the disk has no space for a snapshot; the replica deletes its old state once the \

@@ -30,7 +30,7 @@ impl Replica {
                     checkpoint_bytes: snapshots.queued_bytes(),
                     is_log_growing: snapshots.disks().is_own_log_growing(),
                 }),
-                is_worker_stuck: health.is_worker_stuck(),
+                is_worker_stuck: health.is_worker_stuck() || base.facts().awaits_upgrade(),
                 stored_index: snapshots.stored_index(),
                 unstored_index: snapshots.unstored_index(),
                 is_disk_nearly_full: snapshots.disks().own_needs().expected > Refusing::Nothing,

@@ -213,7 +213,7 @@ impl Requests {
                 Ok(())
             }
             // The server leaves out the other tables.
-            Request::Backup | Request::Tables(_) => {
+            Request::Backup | Request::Tables(_) | Request::LastCheckpoint => {
                 self.reads.push(connection, ReadKind::Backup);
                 Ok(())
             }

@@ -12,7 +12,7 @@ use crate::replica::events::{Action, CodeAction, WorkerAction};
 impl Replica {
     /// Makes the store, the worker and the clients follow the state machine.
     pub(super) fn follow_switch(&mut self, switch: Switch) {
-        let Self { base, actions, requests, snapshots, health, copies, upgrades, .. } = self;
+        let Self { base, actions, requests, snapshots, copies, upgrades, .. } = self;
         let index = switch.checkpoint.index;
         let mut tables = switch.checkpoint.tables.clone();
         tables.remove(TABLE);
@@ -23,7 +23,7 @@ impl Replica {
         actions.push(
             CodeAction::Load(Arc::clone(machine.code()), machine.default_class().into()).into(),
         );
-        health.set_loading_code(true);
+        base.environment.begin_check();
         // The last staged records are not in the store yet, so the new worker must not read the tables.
         actions.hold_worker(index);
         if machine.has_worker() {

@@ -609,7 +609,7 @@ impl Snapshots {
 
 struct Backup {
     connection: ConnectionId,
-    /// The snapshot must contain this entry.
+    /// The snapshot must contain this entry. With 0, the client wants the last checkpoint as it is.
     index: u64,
 }
 
@@ -620,6 +620,11 @@ impl Snapshots {
         if !self.backups.iter().any(|backup| backup.connection == connection) {
             self.backups.push(Backup { connection, index });
         }
+    }
+
+    /// A client waits for a backup of the last checkpoint.
+    pub(crate) fn request_last_checkpoint(&mut self, connection: ConnectionId) {
+        self.request_backup(connection, 0);
     }
 
     pub(crate) fn disconnected(&mut self, connection: ConnectionId) {
@@ -677,7 +682,7 @@ impl Snapshots {
         let summary = snapshot.summary().expect("this replica has encoded the state");
         // The calls that wait for an upgrade would be lost in a backup.
         if summary.is_paused {
-            for backup in &mut self.backups {
+            for backup in self.backups.iter_mut().filter(|backup| backup.index > 0) {
                 backup.index = backup.index.max(snapshot.index + 1);
             }
         }

@@ -63,7 +63,7 @@ impl Replica {
             return None;
         }
         // Alone it could serve nothing, and the other members would discard their copies.
-        if self.health.is_worker_stuck() {
+        if self.health.is_worker_stuck() || facts.awaits_upgrade() {
             return None;
         }
         // A witness has no objects, and may have deleted entries that no other replica has.

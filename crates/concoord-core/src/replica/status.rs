@@ -18,6 +18,7 @@ use concoord_protocol::version::Version;
 use concoord_protocol::view::ClusterId;
 
 use super::Replica;
+use crate::replica::awaiting;
 use crate::replica::base::Base;
 use crate::replica::readiness::{NotReady, text};
 
@@ -26,6 +27,12 @@ impl Replica {
     #[must_use]
     pub fn has_leader(&self) -> bool {
         self.base.facts().has_serving_leader()
+    }
+
+    /// Whether the replica runs no methods, because the code does not run on its host.
+    #[must_use]
+    pub const fn awaits_upgrade(&self) -> bool {
+        self.base.facts().awaits_upgrade()
     }
 
     /// Whether this replica [stays alone](super::Config::stays_alone), and is the only member.
@@ -171,7 +178,7 @@ impl Replica {
         // A witness has no state to compare.
         let digest = if self.base.is_witness() { 0 } else { self.base.machine.digest() };
         let mut status = Status { digest, ..self.status_without_digest() };
-        if status.ready {
+        if status.ready && !status.awaits_upgrade() {
             status.reason = self.warnings().join("; ");
         }
         status
@@ -211,7 +218,7 @@ impl Replica {
             calls: machine.state().calls,
             calls_per_second: self.health.calls_per_second(),
             ready: reason.is_none(),
-            reason: text(reason),
+            reason: awaiting::explain(text(reason), self.base.facts()),
             uptime_ms: clock.uptime_ms(),
             dns_status: String::new(),
             latencies: Vec::new(),
@@ -342,6 +349,6 @@ impl Replica {
                 return Some(NotReady::NeedsLeavingVoter(silent));
             }
         }
-        self.health.not_ready(&self.copies, facts)
+        self.health.not_ready(&self.copies, facts).or_else(|| awaiting::not_ready(facts))
     }
 }

@@ -46,6 +46,12 @@
 //! Deferred calls then get the new name of their class, or are refused if it has gone. To prepare for
 //! an embedded class, a replica checks that its program has it.
 //!
+//! # Replicas that can't take part
+//!
+//! From version 5 on, a replica may report that it is *unable*, for example because it awaits an upgrade
+//! (`awaiting`). The leader neither waits for such a replica nor aborts for it, but still needs the
+//! majority of step 5. After the commit, a repair gives the replica the migrated objects.
+//!
 //! # Invariants
 //!
 //! - The migration of an object depends only on its last record and on the upgrade. The records don't
@@ -76,14 +82,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use concoord_protocol::call::CallId;
-use concoord_protocol::code::{UpgradeError, UpgradeId};
+use concoord_protocol::code::{Migration, Repeats, UpgradeError, UpgradeId};
 use concoord_protocol::error::ExternalError;
+use concoord_protocol::version::Version;
 use concoord_protocol::view::{ReplicaId, Role};
 
 use crate::format::entry::Command;
 use crate::machine::check_registered;
 use crate::peer::PeerMessage;
-use crate::replica::base::{Actions, Facts};
+use crate::replica::awaiting::{self, UnfitStore};
+use crate::replica::base::{Actions, Environment, Facts};
 use crate::replica::events::CodeAction;
 
 #[derive(Default)]
@@ -98,6 +106,32 @@ pub(crate) enum Stage {
     Pause,
 }
 
+/// Whether a conversion can rely on the records in the store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StoreUse {
+    Settled,
+    /// A repair or a snapshot is about to replace the records.
+    Replacing,
+}
+
+/// What happens on this replica if the pending conversion is committed now.
+pub(crate) enum AtCommit {
+    Converts,
+    /// The store is fit, but the new code has not loaded here so far, for this reason.
+    LacksEnvironment(ExternalError),
+    /// Only a repair can give this replica the converted objects.
+    LacksObjects,
+}
+
+/// How far the server is with the conversion of this replica's store.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Converting {
+    NotBegun,
+    Begun,
+    /// The records no longer change.
+    Finishing,
+}
+
 /// A stage of the pending upgrade, as this replica sees it.
 struct Preparation {
     id: UpgradeId,
@@ -109,16 +143,28 @@ struct Preparation {
     results: BTreeMap<ReplicaId, Result<(), ExternalError>>,
     /// The classes that any of them has spared.
     spared: BTreeSet<String>,
+    /// The replicas that have reported that they can't take part, each with its reason.
+    unable: BTreeMap<ReplicaId, ExternalError>,
+    converting: Converting,
 }
 
 impl Upgrades {
     /// Starts the next stage of the migration, if there is one. Call it after each entry and each
     /// snapshot.
-    pub(crate) fn prepare(&mut self, facts: Facts<'_>, actions: &mut Actions) {
+    pub(crate) fn prepare(&mut self, store: StoreUse, facts: Facts<'_>, actions: &mut Actions) {
         let Some(migration) = facts.machine.pending_upgrade() else {
             self.preparation = None;
             return;
         };
+        self.begin_stage(migration, facts, actions);
+        if let Some(preparation) = &mut self.preparation
+            && let Some(repeats) = conversion(facts)
+        {
+            preparation.convert(migration, repeats, store, facts, actions);
+        }
+    }
+
+    fn begin_stage(&mut self, migration: &Migration, facts: Facts<'_>, actions: &mut Actions) {
         let (id, state) = (migration.id, facts.machine.state());
         let stage = if state.is_paused() { Stage::Pause } else { Stage::Background };
         let begun = self.preparation.as_ref().filter(|it| it.id == id).map(|it| it.stage);
@@ -127,6 +173,8 @@ impl Upgrades {
         }
         let mut results = BTreeMap::new();
         match check_registered(&migration.changes.embedded, facts.machine.classes()) {
+            // `Preparation::convert` begins it.
+            Ok(()) if conversion(facts).is_some() => {}
             Ok(()) if migration.code != *facts.machine.code() && state.has_store() => {
                 let migrate = || CodeAction::Migrate(migration.clone(), state.view.version).into();
                 actions.extend(begun.is_none().then(migrate));
@@ -140,15 +188,49 @@ impl Upgrades {
         }
         let timeout = if state.is_paused() { migration.timeout } else { Duration::MAX };
         let deadline = facts.now().saturating_add(timeout);
+        let earlier = self.preparation.take().filter(|it| it.id == id);
+        let converting = earlier.as_ref().map_or(Converting::NotBegun, |it| it.converting);
+        let unable = earlier.map(|it| it.unable).unwrap_or_default();
+        let spared = BTreeSet::new();
         self.preparation =
-            Some(Preparation { id, stage, deadline, results, spared: BTreeSet::new() });
+            Some(Preparation { id, stage, deadline, results, spared, unable, converting });
     }
 
-    /// A snapshot has replaced the hosted objects, which cancels their migration. Starts it again
-    /// if the snapshot contains a pending upgrade.
+    /// A snapshot has replaced the hosted objects. That cancels their migration, except for a conversion
+    /// that is not finishing yet. Call [`Upgrades::prepare`] next.
     pub(crate) fn snapshot_installed(&mut self, facts: Facts<'_>, actions: &mut Actions) {
-        self.preparation = None;
-        self.prepare(facts, actions);
+        let Some(preparation) = self.preparation.take_if(|it| it.converting == Converting::Begun)
+        else {
+            self.preparation = None;
+            return;
+        };
+        if facts.machine.pending_upgrade().is_some_and(|it| it.id == preparation.id) {
+            self.preparation =
+                Some(Preparation { converting: Converting::NotBegun, ..preparation });
+        } else {
+            actions.push(CodeAction::Abort.into());
+        }
+    }
+
+    /// Returns what a commit would mean for this replica; `None` unless a conversion is pending.
+    pub(crate) fn at_commit(&self, facts: Facts<'_>) -> Option<AtCommit> {
+        let repeats = conversion(facts)?;
+        let preparation = self.preparation.as_ref()?;
+        if preparation.converting != Converting::Finishing
+            || awaiting::check_store(repeats, facts).is_err()
+        {
+            return Some(AtCommit::LacksObjects);
+        }
+        let reason = preparation.unable.get(&facts.id()).cloned();
+        Some(reason.map_or(AtCommit::Converts, AtCommit::LacksEnvironment))
+    }
+
+    /// Records that a replica can't take part in an upgrade.
+    pub(crate) fn record_inability(&mut self, of: ReplicaId, id: UpgradeId, reason: ExternalError) {
+        if let Some(preparation) = self.preparation.as_mut().filter(|it| it.id == id) {
+            preparation.results.remove(&of);
+            preparation.unable.insert(of, reason);
+        }
     }
 
     /// Notes that a replica has found these classes to need no migration, in the pause.
@@ -168,6 +250,7 @@ impl Upgrades {
         if let Some(preparation) = self.preparation.as_mut().filter(|it| it.id == id)
             && (preparation.stage == stage || result.is_err())
         {
+            preparation.unable.remove(&of);
             preparation.results.insert(of, result);
         }
     }
@@ -190,6 +273,15 @@ impl Upgrades {
                 }
                 (_, decision) => Command::EndUpgrade(preparation.id, decision),
             });
+        }
+        if let Some(reason) = preparation.inability_of(facts.id(), facts) {
+            let report = if facts.view().version >= Version::V5 {
+                PeerMessage::Unable(preparation.id, reason)
+            } else {
+                PeerMessage::Prepared(preparation.id, Err(reason))
+            };
+            actions.send(facts.serving_leader()?, report);
+            return None;
         }
         let result = preparation.results.get(&facts.id())?.clone();
         let report = match preparation.stage {
@@ -219,12 +311,72 @@ pub(crate) fn cancel_if_abandoned(
     is_abandoned.then_some(Command::EndUpgrade(upgrade.migration.id, Err(UpgradeError::Cancelled)))
 }
 
+/// Returns what the pending upgrade may repeat, if it is a conversion to other code.
+fn conversion(facts: Facts<'_>) -> Option<Repeats> {
+    let migration = facts.machine.pending_upgrade()?;
+    let repeats = migration.options.conversion?;
+    if migration.code == *facts.machine.code() { None } else { Some(repeats) }
+}
+
 impl Preparation {
+    /// Begins the conversion of the store, and finishes it in the pause once the store is fit.
+    fn convert(
+        &mut self,
+        migration: &Migration,
+        repeats: Repeats,
+        store: StoreUse,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) {
+        let fitness = awaiting::check_store(repeats, facts);
+        // The records of an outdated store are worth converting, since a repair changes only a few.
+        let is_useful = matches!(fitness, Ok(()) | Err(UnfitStore::Outdated))
+            && !facts.machine.steps().since_load().has_new_code;
+        if self.converting == Converting::NotBegun && is_useful {
+            self.converting = Converting::Begun;
+            actions.push(CodeAction::Convert(migration.clone(), facts.view().version).into());
+        }
+        let is_final = self.stage == Stage::Pause && store == StoreUse::Settled && fitness.is_ok();
+        if self.converting == Converting::Begun && is_final {
+            self.converting = Converting::Finishing;
+            actions.push(CodeAction::Finish.into());
+        }
+    }
+
+    /// Returns why that replica can't take part, if it can't.
+    fn inability_of(&self, id: ReplicaId, facts: Facts<'_>) -> Option<ExternalError> {
+        let reported = self.unable.get(&id).map(|it| awaiting::summary(it).into());
+        if id != facts.id() {
+            return reported;
+        }
+        if let Some(repeats) = conversion(facts) {
+            return match awaiting::check_store(repeats, facts) {
+                Ok(()) | Err(UnfitStore::Outdated) => reported,
+                Err(unfit) => reported.or_else(|| Some(unfit.to_string().into())),
+            };
+        }
+        // An ordinary migration needs the old worker.
+        let Environment::Other(reason) = facts.environment else { return None };
+        let migrates = facts.machine.pending_upgrade()?.code != *facts.machine.code();
+        migrates.then(|| awaiting::summary(reason).into())
+    }
+
     /// Returns `Ok` to go on, `Err` to abort, and `None` to wait for more results.
     fn decide(&self, facts: Facts<'_>) -> Option<Result<(), UpgradeError>> {
         let view = facts.view();
         let mut awaited = None;
+        let mut unable = Vec::new();
         for (member, role) in view.members.iter().filter(|(member, _)| !member.witness) {
+            if let Some(reason) = self.inability_of(member.id, facts) {
+                if view.version < Version::V5 {
+                    return Some(Err(UpgradeError::MigrationFailed(
+                        member.address.clone(),
+                        reason,
+                    )));
+                }
+                unable.push(format!("{}: {reason}", member.address));
+                continue;
+            }
             // Don't wait for a learner without state: it has nothing to migrate.
             let lacks_state = *role == Role::Learner && facts.consensus.matched(member.id) == 0;
             match self.results.get(&member.id) {
@@ -244,8 +396,16 @@ impl Preparation {
         if let Some(address) = awaited {
             return (facts.now() >= self.deadline).then_some(Err(UpgradeError::TimedOut(address)));
         }
-        let prepared = view.voters_with_objects().filter(|it| self.results.contains_key(&it.id));
+        let prepared = view.voters_with_objects().filter(|it| {
+            self.results.contains_key(&it.id) && self.inability_of(it.id, facts).is_none()
+        });
         let is_majority = 2 * prepared.count() > view.voters_with_objects().count();
-        Some(if is_majority { Ok(()) } else { Err(UpgradeError::NoMajority) })
+        Some(if is_majority {
+            Ok(())
+        } else if unable.is_empty() {
+            Err(UpgradeError::NoMajority)
+        } else {
+            Err(UpgradeError::TooFewAble(unable.join("\n")))
+        })
     }
 }

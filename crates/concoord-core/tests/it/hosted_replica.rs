@@ -258,6 +258,7 @@ pub(crate) fn config(durable: bool) -> Config {
         session_secret: [1; 32],
         salt: Salt([1; 16]),
         stays_alone: false,
+        awaits_upgrade: false,
         founders: Vec::new(),
         removes_durable: false,
         greeting: Duration::ZERO,

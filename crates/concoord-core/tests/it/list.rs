@@ -45,6 +45,18 @@ pub(crate) fn code(interface: &Interface, version: i64) -> Code {
     }
 }
 
+/// Returns that code as it is in another environment, which stands for a Python and its packages.
+pub(crate) fn in_environment(code: Code, environment: u8) -> Code {
+    let parts = code.fingerprint.parts().map(|(name, version)| (name.into(), version.into()));
+    let parts = parts.chain([("Python".into(), environment.to_string())]);
+    Code { fingerprint: Fingerprint::new(parts.collect()).unwrap(), ..code }
+}
+
+/// Returns the environment that this code needs; 0 for the code that a cluster starts with.
+pub(crate) fn environment(code: &Code) -> u8 {
+    code.fingerprint.get("Python").map_or(0, |text| text.parse().unwrap())
+}
+
 /// Returns the version of that code; 0 for the code that a cluster starts with.
 pub(crate) fn version(code: &Code) -> i64 {
     code.sources.get("version").map_or(0, |text| str::from_utf8(text).unwrap().parse().unwrap())

@@ -11,6 +11,7 @@ mod batch_order;
 mod class_changes;
 mod deployments;
 mod diverged_replicas;
+mod environment_changes;
 mod event_faults;
 mod event_polls;
 mod folders;

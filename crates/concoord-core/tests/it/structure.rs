@@ -24,6 +24,7 @@ const LAYERS: &[&str] = &[
     "replica::events",
     "replica::readiness",
     "replica::base",
+    "replica::awaiting",
     "replica::witness",
     "replica::peer_problems",
     "replica::worker_lag",

@@ -6,6 +6,7 @@ pub(crate) mod checks;
 mod client_connections;
 pub(crate) mod clients;
 pub(crate) mod disk;
+mod environments;
 pub(crate) mod event_clients;
 mod hosted_objects;
 mod inspect;
@@ -119,6 +120,8 @@ struct Node {
     served: bool,
     /// Whether the replica is started with `--learner`.
     learner: bool,
+    /// The Python and the packages that the next process on this node finds.
+    environment: u8,
     backlog_limit: Option<u64>,
     /// The protocol versions of the installed release.
     versions: Versions,
@@ -218,6 +221,8 @@ pub(crate) struct World {
     pub(crate) refused: Vec<i64>,
     /// Whether clients request upgrades now and then.
     pub(crate) sends_upgrades: bool,
+    /// Whether replicas are started with `--await-upgrade`.
+    pub(crate) awaits_upgrades: bool,
     /// The share of migrations that fail.
     pub(crate) failed_migrations_percent: u64,
     /// Bytes of unused payload in each append.
@@ -315,6 +320,7 @@ impl World {
             unit_times: Default::default(),
             refused: Vec::new(),
             sends_upgrades: false,
+            awaits_upgrades: false,
             failed_migrations_percent: 0,
             padding: 0,
             checks_frames: false,

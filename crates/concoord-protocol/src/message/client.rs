@@ -99,6 +99,9 @@ pub enum Request {
     /// Check that a worker on this host can load this code. The server handles this itself, and
     /// changes nothing. [`Answer::Admin`] follows. It needs version 5.
     TryCode(Box<Code>),
+    /// Like [`Request::Backup`], but the backup is the last checkpoint of this replica, and may lack
+    /// answered calls. That needs no worker. It needs version 5.
+    LastCheckpoint,
 }
 
 /// A step of a key rotation. Each step may be repeated.
@@ -307,4 +310,23 @@ pub struct Status {
     /// A histogram of the time that this replica took to answer calls: for each bucket, its upper
     /// bound in microseconds and its number of calls. The last bound is [`u64::MAX`].
     pub latencies: Vec<(u64, u64)>,
+}
+
+impl Status {
+    /// The beginning of [`Status::reason`] at a replica that awaits an upgrade, whether the replica is
+    /// ready or not. `Status` can't get a field for this, since earlier releases decode it.
+    pub const AWAITS_UPGRADE: &str = "awaits an upgrade";
+
+    /// Whether the replica runs no methods, because its Python or its packages don't fit the cluster.
+    #[must_use]
+    pub fn awaits_upgrade(&self) -> bool {
+        self.reason.starts_with(Self::AWAITS_UPGRADE)
+    }
+
+    /// Whether the replica is ready and answers calls. A witness and a replica that awaits an upgrade
+    /// may be ready, but they only vote.
+    #[must_use]
+    pub fn serves_calls(&self) -> bool {
+        self.ready && !self.replica.witness && !self.awaits_upgrade()
+    }
 }

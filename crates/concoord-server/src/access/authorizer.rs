@@ -148,6 +148,7 @@ impl Authorizer {
             | Request::Backup
             | Request::Tables(_)
             | Request::Keys(_)
+            | Request::LastCheckpoint
             | Request::TryCode(_) => self.check_operator(),
         }
     }

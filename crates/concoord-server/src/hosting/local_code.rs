@@ -81,7 +81,9 @@ pub(crate) fn report_difference(local: &Code, packages: Option<PackageRule>, rep
     differing.retain(|name| *name != FORMER_NAMES);
     if local.classes() != cluster.classes() {
         // Other classes have other files and packages, so compare only what both sides have.
-        differing.retain(|name| fingerprint.get(name).and(cluster.fingerprint.get(name)).is_some());
+        differing.retain(|name| {
+            fingerprint.get(name).is_some() && cluster.fingerprint.get(name).is_some()
+        });
     }
     let mut unknown = Vec::new();
     for name in local.classes() {
@@ -233,20 +235,51 @@ async fn migrate_tables(
     if !classes.is_empty() {
         let old_tables = WorkerTables::new(store.clone(), tables.clone());
         let process = start_exporter(saved, migration, fields, spec, &old_tables).await?;
-        let worker = Worker::adopt(spec.clone(), process, "", Inbox::default());
-        worker.set_monitor(
-            &Monitor::in_memory().map_err(|error| LoadError(error.to_string()))?.into(),
-        );
-        exporter = Some(Rc::new(worker));
+        exporter = Some(Rc::new(supervise_exporter(process, spec)?));
     }
     let (store, migration) = (store.clone(), migration.clone());
     let kept = migration.code.classes();
-    let old = Old { store, tables: tables.clone(), worker: exporter, migration, version };
+    let old_tables = WorkerTables::new(store.clone(), tables.clone());
+    let old = Old { store, tables: old_tables, worker: exporter, migration, version };
     let mut migrator = Migrator::start(spec, old, Rc::default()).await?;
     migrator.migrate(classes).await?;
     migrator.finish().await?;
     tables.extend(migrator.into_process().tables.keep(&kept));
     Ok(tables)
+}
+
+/// Starts the worker that exports the objects in `tables` for a conversion in a running cluster. The
+/// code `saved` has written these objects.
+pub(crate) async fn conversion_exporter(
+    saved: &Arc<Code>,
+    migration: &Migration,
+    spec: &WorkerSpec,
+    tables: &WorkerTables,
+) -> Result<Worker, LoadError> {
+    // The old code may still import, but then with other packages, whose classes may have other fields.
+    let fields = if saved.has_outlines_for(&migration.code) {
+        OldFields::FromOutlines
+    } else {
+        OldFields::FromOldCode
+    };
+    let process = match start_exporter(saved, migration, fields, spec, tables).await {
+        Ok(process) => process,
+        Err(BackupError::OwnCode(error)) => {
+            return Err(LoadError(format!(
+                "only the stored code knows the names of the stored fields, and that code no longer \
+                 imports: {error}"
+            )));
+        }
+        Err(BackupError::Migration(error)) => return Err(error),
+        Err(error) => return Err(LoadError(error.to_string())),
+    };
+    supervise_exporter(process, spec)
+}
+
+fn supervise_exporter(process: MigratedProcess, spec: &WorkerSpec) -> Result<Worker, LoadError> {
+    let worker = Worker::adopt(spec.clone(), process, "", Inbox::default());
+    worker.set_monitor(&Monitor::in_memory().map_err(|error| LoadError(error.to_string()))?.into());
+    Ok(worker)
 }
 
 /// Starts the process that exports the objects in `tables`, which the code `saved` has written.

@@ -39,6 +39,8 @@ pub(crate) struct Migrator {
     old: Old,
     /// The worker with the new code, which writes the drafts.
     new: MigratedProcess,
+    /// The old tables from which the drafts were made.
+    sources: Tables,
     /// The classes that have a draft, each with the keys that were written since.
     drafted: BTreeMap<String, Follower>,
     /// The list of types for which each class was last found to need no migration.
@@ -49,7 +51,8 @@ pub(crate) struct Migrator {
 /// What is migrated.
 pub(crate) struct Old {
     pub(crate) store: SharedStore,
-    pub(crate) tables: Tables,
+    /// During a conversion, a repair may replace some of these tables.
+    pub(crate) tables: WorkerTables,
     /// A worker with the old code. Without one, no class can be migrated.
     pub(crate) worker: Option<Rc<Worker>>,
     pub(crate) migration: Migration,
@@ -58,7 +61,7 @@ pub(crate) struct Old {
 
 impl Old {
     fn table(&self, class: &str) -> Table {
-        self.tables.get(class).cloned().unwrap_or_default()
+        self.tables.of(class)
     }
 
     async fn export(&self, class: &str, part: TablePart) -> Result<Bytes, LoadError> {
@@ -104,10 +107,16 @@ impl Migrator {
         status: Rc<RefCell<MigrationStatus>>,
     ) -> Result<Self, LoadError> {
         // The tables of removed classes tell which calls are parked.
-        let tables = WorkerTables::new(old.store.clone(), old.tables.clone());
+        let sources = old.tables.all();
+        let tables = WorkerTables::new(old.store.clone(), sources.clone());
         let new = MigratedProcess::start(spec, Arc::clone(&old.migration.code), tables).await?;
         let (drafted, fitting) = Default::default();
-        Ok(Self { old, new, drafted, fitting, status })
+        Ok(Self { old, new, sources, drafted, fitting, status })
+    }
+
+    /// Sets the worker that exports the old objects.
+    pub(crate) fn set_exporter(&mut self, worker: Worker) {
+        self.old.worker = Some(Rc::new(worker));
     }
 
     /// Returns the subset of `classes` that needs no migration, because the new code can read their
@@ -116,7 +125,7 @@ impl Migrator {
         &mut self,
         classes: &[String],
     ) -> Result<BTreeSet<String>, LoadError> {
-        let Self { old, new, drafted, fitting, status } = self;
+        let Self { old, new, drafted, fitting, status, .. } = self;
         for class in classes.iter().filter(|class| !drafted.contains_key(*class)) {
             let table = old.table(class);
             let types = with_store(&old.store, move |store| types_in(store, &table)).await?;
@@ -158,12 +167,14 @@ impl Migrator {
         }
         let added = Vec::from_iter(classes.iter().filter(|it| !self.drafted.contains_key(*it)));
         for &class in &added {
-            let table = tables.remove(class).unwrap_or_default();
+            tables.remove(class);
+            let table = self.old.table(class);
+            self.sources.insert(class.clone(), table.clone());
             self.drafted.insert(class.clone(), table.follow());
             let all =
                 move |it: &Store| Ok(count(it, &table, OBJECT_KEY)? + count(it, &table, ITEM_KEY)?);
             let total = with_store(&self.old.store, all).await?;
-            self.note(class, |it| it.total = total);
+            self.note(class, |it| (it.done, it.total) = (0, total));
         }
         self.new.open(tables).await?;
         for prefix in [OBJECT_KEY, ITEM_KEY] {
@@ -176,6 +187,7 @@ impl Migrator {
 
     /// Migrates the records again that were written since. Returns their number.
     pub(crate) async fn catch_up(&mut self) -> Result<usize, LoadError> {
+        self.follow_replaced_tables().await?;
         let written =
             Vec::from_iter(self.drafted.iter().map(|(class, it)| (class.clone(), it.take())));
         let mut count = 0;
@@ -191,6 +203,22 @@ impl Migrator {
             count += self.migrate_pages(&class, Pages::new(others, heads)).await?;
         }
         Ok(count)
+    }
+
+    /// Starts again with each class whose old table was replaced.
+    async fn follow_replaced_tables(&mut self) -> Result<(), LoadError> {
+        let mut replaced = self.old.tables.all();
+        replaced.retain(|class, table| self.sources.get(class) != Some(table));
+        if replaced.is_empty() {
+            return Ok(());
+        }
+        let classes = Vec::from_iter(self.drafted.keys().cloned());
+        self.drafted.retain(|class, _| !replaced.contains_key(class));
+        let mut tables = self.new.tables.all();
+        tables.extend(replaced.clone());
+        self.new.tables.replace(self.old.store.clone(), tables);
+        self.sources.extend(replaced);
+        self.migrate(&classes).await
     }
 
     /// Takes over the headers, and makes the checks that need all objects.

@@ -12,6 +12,7 @@ mod supervisor;
 #[cfg(test)]
 mod tests;
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -36,7 +37,8 @@ use crate::task::Task;
 /// The worker. Its process is replaced when it ends.
 pub(crate) struct Worker {
     host: Rc<Host>,
-    _supervisor: Task,
+    /// `None` once the worker is halted.
+    supervisor: Cell<Option<Task>>,
 }
 
 impl Worker {
@@ -53,7 +55,10 @@ impl Worker {
             tracing::warn!("{warning}");
         }
         let host = Host::new(spec, Arc::new(code), default_class, tables, inbox);
-        Ok(Self { _supervisor: Task::spawn(supervise(Rc::clone(&host), process)), host })
+        Ok(Self {
+            supervisor: Some(Task::spawn(supervise(Rc::clone(&host), process))).into(),
+            host,
+        })
     }
 
     /// Returns the code in the files of this host, and the warnings about its methods.
@@ -85,10 +90,13 @@ impl Worker {
         let started = Process::start_matching(&spec, &code, default_class, &tables).await;
         let process = started.map_err(|mismatch| LoadError(mismatch.reasons))?;
         let host = Host::new(spec, code, default_class, tables, inbox);
-        Ok(Self { _supervisor: Task::spawn(supervise(Rc::clone(&host), process)), host })
+        Ok(Self {
+            supervisor: Some(Task::spawn(supervise(Rc::clone(&host), process))).into(),
+            host,
+        })
     }
 
-    /// Starts a worker with the cluster's code. `Event::Restored` follows.
+    /// Starts a worker with the cluster's code. `Event::Restored` or `Event::NotLoaded` follows.
     pub(crate) fn from_code(
         spec: WorkerSpec,
         code: Arc<Code>,
@@ -98,7 +106,26 @@ impl Worker {
     ) -> Self {
         let tables = WorkerTables::new(store, Tables::new());
         let host = Host::new(spec, code, default_class, tables, inbox);
-        Self { _supervisor: Task::spawn(start_and_supervise(Rc::clone(&host))), host }
+        Self { supervisor: Some(Task::spawn(start_and_supervise(Rc::clone(&host)))).into(), host }
+    }
+
+    /// If the code of `earlier` is the same and has not loaded, this new worker reports that failure at
+    /// once, and tries again only after a pause. Otherwise each repair of a replica that awaits an
+    /// upgrade would start Python.
+    pub(crate) fn inherit_load_failure(&self, earlier: &Self) {
+        if earlier.code() == self.code() {
+            self.host.load_failure.replace(earlier.host.load_failure.borrow().clone());
+        }
+    }
+
+    /// Ends the process, and starts no other one. The journal stays.
+    pub(crate) fn halt(&self) {
+        self.supervisor.take();
+    }
+
+    /// See [`Journal::repeat_steps_of`](concoord_core::journal::Journal::repeat_steps_of).
+    pub(crate) fn repeat_steps_of(&self, other: &Self) {
+        self.host.journal.borrow_mut().repeat_steps_of(&other.host.journal.borrow());
     }
 
     /// Continues with the process that has migrated the objects.
@@ -111,7 +138,7 @@ impl Worker {
         let MigratedProcess { process, code, tables, dump } = migrated;
         let host = Host::new(spec, code, default_class, tables, inbox);
         host.journal.borrow_mut().start_from(dump);
-        Self { _supervisor: Task::spawn(supervise(Rc::clone(&host), process)), host }
+        Self { supervisor: Some(Task::spawn(supervise(Rc::clone(&host), process))).into(), host }
     }
 
     /// Makes this the worker that the replica observes. Call it before the first request.

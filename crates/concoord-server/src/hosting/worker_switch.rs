@@ -14,12 +14,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use concoord_core::replica::{CodeAction, Event, WorkerAction};
-use concoord_protocol::code::{Code, Migration};
+use concoord_protocol::code::{Code, Migration, UpgradeId};
 use concoord_protocol::version::Version;
 use concoord_store::Tables;
 
 use self::attempt::{Attempt, MigrationProgress, Successor};
 use crate::hosting::monitor::Monitor;
+use crate::hosting::record_service::WorkerTables;
 use crate::hosting::worker::Worker;
 use crate::node::config::WorkerSpec;
 use crate::node::inbox::Inbox;
@@ -41,7 +42,15 @@ pub(crate) struct WorkerSwitch {
 /// The worker with the new code.
 struct NextWorker {
     progress: Rc<MigrationProgress>,
+    conversion: Option<Conversion>,
     _migration: Task,
+}
+
+/// A migration that reads the store without the current worker.
+struct Conversion {
+    id: UpgradeId,
+    /// The tables to convert. A repair may replace them.
+    tables: WorkerTables,
 }
 
 impl WorkerSwitch {
@@ -77,8 +86,11 @@ impl WorkerSwitch {
                 // request goes first.
                 self.waiting.push_front(action);
             }
-            WorkerAction::Open(_) => {
+            WorkerAction::Open(ref tables) => {
                 let committed = self.cancel_migration();
+                if let Some(conversion) = self.conversion() {
+                    conversion.tables.replace(self.store.clone(), tables.clone());
+                }
                 // A worker that is still at earlier requests must not read the new tables.
                 let used = self.current.as_ref().filter(|worker| !worker.is_unused());
                 if let Some(code) = committed.or_else(|| used.map(|it| Arc::clone(it.code()))) {
@@ -128,6 +140,11 @@ impl WorkerSwitch {
                 CodeAction::Migrate(migration, version) => {
                     self.prepare(migration.clone(), *version);
                 }
+                CodeAction::Convert(migration, version) => {
+                    if self.conversion().is_none_or(|it| it.id != migration.id) {
+                        self.prepare(migration.clone(), *version);
+                    }
+                }
                 CodeAction::Finish => {
                     let last = self.current.as_ref().map_or(0, |it| it.checkpoints().requested);
                     let next = self.next.as_ref().expect("the core migrates before it finishes");
@@ -141,6 +158,10 @@ impl WorkerSwitch {
                 }
             }
         }
+    }
+
+    fn conversion(&self) -> Option<&Conversion> {
+        self.next.as_ref()?.conversion.as_ref()
     }
 
     fn default_class(&self) -> String {
@@ -161,35 +182,52 @@ impl WorkerSwitch {
             return self.replace(None);
         }
         let (spec, inbox) = (self.spec.clone(), self.inbox.clone());
-        self.replace(Some(Worker::from_code(spec, code, default_class, self.store.clone(), inbox)));
+        let worker = Worker::from_code(spec, code, default_class, self.store.clone(), inbox);
+        if let Some(earlier) = &self.current {
+            worker.inherit_load_failure(earlier);
+        }
+        self.replace(Some(worker));
     }
 
     fn prepare(&mut self, migration: Migration, version: Version) {
         let progress = Rc::<MigrationProgress>::default();
+        let conversion = migration.options.conversion.map(|_| {
+            let tables = self.current.as_ref().map(|it| it.tables().all()).unwrap_or_default();
+            Conversion { id: migration.id, tables: WorkerTables::new(self.store.clone(), tables) }
+        });
         let attempt = Attempt {
             spec: self.spec.clone(),
             store: self.store.clone(),
             inbox: self.inbox.clone(),
-            worker: self.current.clone(),
+            old_code: self.current.as_ref().map(|it| Arc::clone(it.code())).unwrap_or_default(),
+            // A conversion must not keep a worker alive that a repair replaces.
+            worker: if conversion.is_some() { None } else { self.current.clone() },
+            converted: conversion.as_ref().map(|it| it.tables.clone()),
             first_checkpoint: self.current.as_ref().map_or(0, |it| it.checkpoints().requested),
             migration,
             progress: Rc::clone(&progress),
             status: Rc::clone(&self.monitor.migration),
         };
         let task = attempt.repeat(version);
-        self.next = Some(NextWorker { progress, _migration: Task::spawn(task) });
+        self.next = Some(NextWorker { progress, conversion, _migration: Task::spawn(task) });
     }
 
     /// Switches to the next worker. Returns false if its migration has not succeeded yet.
     fn try_commit(&mut self, spared: &BTreeSet<String>) -> bool {
-        let progress = &self.next.as_ref().expect("the core prepares before it commits").progress;
+        let is_migration = self.next.as_ref().is_some_and(|next| next.conversion.is_none());
+        if !is_migration && let Some(old) = &self.current {
+            // The old code might still load, and run the steps that the next worker repeats.
+            old.halt();
+        }
+        let Some(NextWorker { progress, .. }) = &self.next else { return false };
         progress.committed.get_or_init(|| spared.clone());
         let Some(successor) = progress.result.take() else { return false };
         self.next = None;
         // After a restart, a migration that exports nothing may end before the old worker has its state.
-        if self.current.as_ref().is_some_and(|old| old.is_restoring()) {
+        if !is_migration || self.current.as_ref().is_some_and(|old| old.is_restoring()) {
             self.inbox.post(Event::Restored(Ok(())));
         }
+        let old = self.current.clone();
         self.replace(match successor {
             Successor::Process(migrated) => Some(Worker::adopt(
                 self.spec.clone(),
@@ -199,13 +237,20 @@ impl WorkerSwitch {
             )),
             Successor::NoWorker => None,
         });
+        if !is_migration && let Some((new, old)) = self.current.as_ref().zip(old) {
+            new.repeat_steps_of(&old);
+        }
         true
     }
 
     /// Cancels the migration and all waiting requests except reads. The state that follows replaces
     /// their effects. Returns the code of the last cancelled commit.
+    ///
+    /// A conversion that is not finishing yet goes on, since it follows the changes of the store.
     fn cancel_migration(&mut self) -> Option<Arc<Code>> {
-        self.next = None;
+        self.next.take_if(|next| {
+            next.conversion.is_none() || next.progress.last_checkpoint.get().is_some()
+        });
         let committed = self.waiting.iter().rev().find_map(|action| {
             let WorkerAction::Code(CodeAction::Commit(code, _)) = action else { return None };
             Some(Arc::clone(code))

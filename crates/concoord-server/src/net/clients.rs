@@ -301,12 +301,7 @@ impl Clients {
                 return Ok(());
             }
             Request::Activity => {
-                let activity = self.metrics.worker.activity_with_largest();
-                connection.send(&Answer::Activity(Ok(Activity {
-                    archive: self.metrics.archive(),
-                    ..activity
-                }
-                .into())));
+                connection.send(&Answer::Activity(Ok(self.activity().into())));
                 return Ok(());
             }
             // Only operators get the digest: computing it delays all other clients.
@@ -319,7 +314,9 @@ impl Clients {
             Request::Admin(admin) => {
                 self.audit.request("admin", identity, *source, &admin.to_string());
             }
-            Request::Backup | Request::Tables(_) => self.note_backup(client, &request),
+            Request::Backup | Request::Tables(_) | Request::LastCheckpoint => {
+                self.note_backup(client, &request);
+            }
             Request::Call(call) if call.method == Operation::ReadHistory.method() => {
                 match HistoryReaders::parse(&call.arguments) {
                     // A call that is sent twice gets one reply.
@@ -340,6 +337,10 @@ impl Clients {
         }
         self.inbox.post(Event::Request(id, authorizer.forward(request)));
         Ok(())
+    }
+
+    fn activity(&self) -> Activity {
+        Activity { archive: self.metrics.archive(), ..self.metrics.worker.activity_with_largest() }
     }
 
     /// Returns the part of the report about tokens that this identity may see.
@@ -413,16 +414,7 @@ impl Clients {
             }
             Access::Clock => self.audit.request("admin", identity, source, "clock reset"),
             Access::Quotas => {
-                let arguments = Arguments::decode(&call.arguments).unwrap_or_default();
-                let chosen = ChosenQuotas::from_arguments(&arguments).unwrap_or_default();
-                let named =
-                    |quota: Quota| Some(format!("{} {}", quota.option(), chosen.of(quota)?));
-                let mut named: Vec<_> = Quota::ALL.into_iter().filter_map(named).collect();
-                let events = chosen_limit(&arguments).unwrap_or_default();
-                named.extend(events.map(|bytes| format!("--events {bytes}")));
-                let keep_ms = chosen_keep_ms(&arguments).unwrap_or_default();
-                named.extend(keep_ms.map(|ms| format!("--events-keep {ms}ms")));
-                self.audit.request("quota", identity, source, &named.join(" "));
+                self.audit.request("quota", identity, source, &quota_options(call));
             }
             Access::Operate if call.method == Operation::ListFailedTimers.method() => {}
             Access::Operate => {
@@ -681,4 +673,17 @@ impl Clients {
         status.dns_status = self.dns.status();
         status.latencies = self.metrics.latencies();
     }
+}
+
+/// Describes a call that changes quotas, as the options of `concoord quota`.
+fn quota_options(call: &Call) -> String {
+    let arguments = Arguments::decode(&call.arguments).unwrap_or_default();
+    let chosen = ChosenQuotas::from_arguments(&arguments).unwrap_or_default();
+    let named = |quota: Quota| Some(format!("{} {}", quota.option(), chosen.of(quota)?));
+    let mut named: Vec<_> = Quota::ALL.into_iter().filter_map(named).collect();
+    let events = chosen_limit(&arguments).unwrap_or_default();
+    named.extend(events.map(|bytes| format!("--events {bytes}")));
+    let keep_ms = chosen_keep_ms(&arguments).unwrap_or_default();
+    named.extend(keep_ms.map(|ms| format!("--events-keep {ms}ms")));
+    named.join(" ")
 }

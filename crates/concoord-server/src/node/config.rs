@@ -102,6 +102,9 @@ pub struct ReplicaConfig {
     pub stays_alone: bool,
     /// What a replica that stays alone may do if the stored code of its folder no longer runs.
     pub conversions: ConversionOptions,
+    /// Whether it stays a member, and runs no methods, if its Python or its packages don't fit the
+    /// cluster's code. Otherwise it refuses to start.
+    pub awaits_upgrade: bool,
     /// Whether it remains a learner until an operator promotes it.
     pub learner: bool,
     /// Whether refused connections to a peer prove that the peer is dead. This is wrong if a
@@ -307,6 +310,7 @@ impl ReplicaConfig {
             backlog_limit: None,
             quotas: ChosenQuotas::default(),
             stays_alone: false,
+            awaits_upgrade: false,
             conversions: ConversionOptions::default(),
             learner: false,
             refused_is_dead: false,

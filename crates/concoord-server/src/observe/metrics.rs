@@ -306,9 +306,11 @@ fn add_status(status: &Status, to: &mut Exposition) {
     to.gauge("concoord_leader", "1 if this replica leads.", u8::from(leads));
     to.gauge(
         "concoord_ready",
-        "1 if this replica serves calls, or, for a witness, if it votes.",
+        "1 if this replica serves calls, or does its part as a witness or while it awaits an upgrade.",
         u8::from(status.ready),
     );
+    let help = "1 if this replica runs no methods, because its Python or packages don't fit.";
+    to.gauge("concoord_awaits_upgrade", help, u8::from(status.awaits_upgrade()));
     let diverged = u8::from(!status.divergence.is_empty());
     to.gauge("concoord_diverged", "1 if this replica has diverged.", diverged);
     let help = "The last entry up to which all replicas returned the same results.";

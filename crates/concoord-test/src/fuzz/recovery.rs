@@ -78,6 +78,7 @@ pub(crate) fn config(id: u64, durable: bool) -> Config {
         session_secret: [1; 32],
         salt: Salt([1; 16]),
         stays_alone: false,
+        awaits_upgrade: false,
         founders: Vec::new(),
         removes_durable: false,
         greeting: Duration::from_millis(300),

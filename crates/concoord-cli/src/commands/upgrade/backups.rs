@@ -15,7 +15,7 @@ use crate::exit::{Exit, Failure};
 use crate::options::cluster::ClusterOptions;
 
 /// The download of the backup fails if the replica sends nothing for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// Returns the readable backups in `folder`, the newest first.
 pub(super) fn list(folder: &Path, key_file: &Path) -> Vec<KeptBackup> {

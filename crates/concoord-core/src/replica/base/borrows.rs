@@ -12,6 +12,8 @@ pub(crate) struct Proposing<'a> {
     pub(crate) config: &'a Config,
     pub(crate) machine: &'a Machine,
     pub(crate) leader: Leader,
+    /// Whether the code is known to load on this host.
+    pub(crate) runs_methods: bool,
     /// A leader advances log time.
     pub(crate) clock: &'a mut Clock,
     pub(crate) consensus: &'a mut Consensus,

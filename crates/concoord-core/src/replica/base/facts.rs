@@ -6,7 +6,7 @@ use concoord_protocol::address::Address;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, ReplicaId, View};
 
-use super::{Clock, HealthReports, Liveness, Phase};
+use super::{Clock, Environment, HealthReports, Liveness, Phase};
 use crate::machine::Machine;
 use crate::raft::Consensus;
 use crate::replica::events::Config;
@@ -25,6 +25,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) machine: &'a Machine,
     pub(crate) liveness: &'a Liveness,
     pub(crate) health_reports: &'a HealthReports,
+    pub(crate) environment: &'a Environment,
 }
 
 impl<'a> Facts<'a> {
@@ -35,6 +36,16 @@ impl<'a> Facts<'a> {
 
     pub(crate) const fn is_witness(&self) -> bool {
         self.config.member.witness
+    }
+
+    /// Whether this replica runs no methods, because the code does not run on its host.
+    pub(crate) const fn awaits_upgrade(&self) -> bool {
+        matches!(self.environment, Environment::Other(_))
+    }
+
+    /// Whether this replica awaits an upgrade, and sends its clients to the leader.
+    pub(crate) fn awaits_as_follower(&self) -> bool {
+        self.awaits_upgrade() && !self.consensus.is_leader()
     }
 
     /// Returns the local time of the last turn.

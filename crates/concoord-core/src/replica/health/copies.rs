@@ -421,8 +421,9 @@ impl Copies {
             return Some(action);
         }
         let must_stop = self.divergence.has_diverged() || self.is_repairing();
-        let had_stopped = std::mem::replace(&mut self.has_stopped_serving, must_stop);
-        if must_stop && !had_stopped {
+        let refuses_clients = must_stop || facts.awaits_as_follower();
+        let had_stopped = std::mem::replace(&mut self.has_stopped_serving, refuses_clients);
+        if refuses_clients && !had_stopped {
             return Some(CopyAction::StopServing);
         }
         let is_sound = !must_stop && !matches!(facts.phase, Phase::Leaving { rejoin: Some(_) });

@@ -88,6 +88,8 @@ pub(super) struct Passing<'a> {
     pub(super) forwarded: Option<usize>,
     /// The limit that the disk sets for the bytes of unfinished calls.
     pub(super) bytes_max: usize,
+    /// Whether the code is known to load on this host.
+    pub(super) runs_methods: bool,
 }
 
 impl Passing<'_> {
@@ -178,6 +180,8 @@ impl Gate {
         match parts.forwarded {
             // Together with the largest call, this leaves room for the other commands.
             Some(bytes) => bytes + queued.bytes < FORWARDED_BYTES_MAX / 4,
+            // A call in the log may have been answered, so a conversion would have to repeat it.
+            None if !parts.runs_methods => false,
             // With half of the budget in each entry, the worker runs one while the next is committed.
             None => {
                 let bytes = queued.bytes + logged.bytes.max(parts.machine.steps().bytes());
@@ -232,7 +236,7 @@ impl Gate {
     /// client need not await its calls before it closes, and its locks must not wait for them.
     fn flush_session(&mut self, session: SessionId, parts: &mut Passing<'_>) {
         while let Some(id) = self.waiting.first_of(session) {
-            if self.waiting.has_deadline(id) {
+            if self.waiting.has_deadline(id) || parts.forwarded.is_none() && !parts.runs_methods {
                 self.refuse(id, parts);
             } else {
                 let call = self.waiting.remove(id).expect("the call waits");

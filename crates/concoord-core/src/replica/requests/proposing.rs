@@ -95,6 +95,7 @@ impl Requests {
             reads: self.hosted_reads.cost.time,
             forwarded,
             bytes_max,
+            runs_methods: parts.runs_methods,
         };
         self.gate.pass(parts.consensus.applied_index(), passing);
     }

@@ -234,6 +234,7 @@ impl Cluster {
             session_secret: [1; 32],
             salt: Salt([1; 16]),
             stays_alone: false,
+            awaits_upgrade: false,
             founders: Vec::new(),
             removes_durable: false,
             greeting: Duration::from_millis(300),

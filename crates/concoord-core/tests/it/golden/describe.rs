@@ -98,6 +98,7 @@ pub(super) fn describe(message: &PeerMessage) -> Option<String> {
         | PeerMessage::TimedHealth(..)
         | PeerMessage::Tracer(_)
         | PeerMessage::Piece(_)
+        | PeerMessage::Unable(..)
         | PeerMessage::ReadsDropped
         | PeerMessage::WorkerProgress(_) => return None,
     })

@@ -177,6 +177,7 @@ impl Cluster {
             CodeAction::Commit(..) => {
                 ("switches to the new worker", Event::WorkerAvailable(Ok(())))
             }
+            CodeAction::Convert(..) => unreachable!("no script changes the environment"),
             CodeAction::Abort => ("keeps the old worker", Event::WorkerAvailable(Ok(()))),
         };
         self.print(format_args!("{node} {text}"));

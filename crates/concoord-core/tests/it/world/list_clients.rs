@@ -81,7 +81,11 @@ impl World {
                 let mut code = code(&LIST, version);
                 // In some versions `length` uses the log.
                 code.interfaces[0].methods[1].read_only = version % 8 != 0;
-                let arguments = UpgradeRequest::of(code, Duration::from_secs(2)).to_arguments();
+                let mut request = UpgradeRequest::of(code, Duration::from_secs(2));
+                if self.awaits_upgrades {
+                    self.keep_environment(&mut request);
+                }
+                let arguments = request.to_arguments();
                 new_call(list, operation::Operation::Upgrade.method(), arguments)
             }
             Kind::Append(item) => {

@@ -4,8 +4,9 @@
 //! From version 2 on, it copies the stored records into a draft, as the server does.
 
 use bytes::Bytes;
-use concoord_core::replica::{CodeAction, Event, WorkerAction};
-use concoord_protocol::code::{Code, Migration};
+use concoord_core::journal::Journal;
+use concoord_core::replica::{CodeAction, Event, Replica, WorkerAction};
+use concoord_protocol::code::{Code, Migration, Repeats};
 use concoord_protocol::message::HostedStep;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::ReplicaId;
@@ -14,12 +15,14 @@ use concoord_store::{Follower, NamedChanges, StoreError, Table};
 use super::hosted_objects::{HostedObjects, StoredTable, TABLE};
 use super::{Time, World};
 use crate::history::VERSIONS;
-use crate::list::{LIST, version};
+use crate::list::{LIST, environment, version};
 
 /// The code of a worker.
 #[derive(Default)]
 pub(super) struct Versions {
     current: i64,
+    /// The environment that the code needs.
+    pub(super) environment: u8,
     /// The classes of that version; `None` for those that the replica was started with.
     classes: Option<Vec<String>>,
     next: Option<NextWorker>,
@@ -27,7 +30,12 @@ pub(super) struct Versions {
 
 impl Versions {
     fn of(code: &Code) -> Self {
-        Self { current: version(code), classes: Some(code.classes()), next: None }
+        Self {
+            current: version(code),
+            environment: environment(code),
+            classes: Some(code.classes()),
+            next: None,
+        }
     }
 
     /// Checks that the worker has the class of a step. A class that it must remove has gone.
@@ -54,8 +62,11 @@ struct NextWorker {
     dump: Option<Bytes>,
     /// The copy of the table, and the keys that were written since; `None` in version 1.
     draft: Option<(Table, Follower)>,
-    is_committed: bool,
+    /// The last entry that the replica had applied when the commit arrived.
+    committed_at: Option<u64>,
     may_spare: bool,
+    /// The table that a conversion reads.
+    converted: Option<Table>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -110,7 +121,9 @@ impl World {
     /// Cancels all but the reads, for a request that replaces the objects.
     fn cancel_requests(&mut self, node: usize, by: &WorkerAction) {
         let worker = &mut self.nodes[node].worker;
-        (worker.versions.next, worker.is_broken) = (None, false);
+        worker.is_broken = false;
+        let mut conversion =
+            worker.versions.next.take().filter(|it| it.converted.is_some() && !it.is_paused);
         worker.backlog.clear();
         let committed = worker.waiting.iter().rev().find_map(|action| match action {
             WorkerAction::Code(CodeAction::Commit(code, _)) => Some(Versions::of(code)),
@@ -120,28 +133,38 @@ impl World {
         let mut table = committed.is_some().then(Table::default);
         if let Some(committed) = committed {
             worker.versions = committed;
+            worker.is_loading |= worker.versions.environment != worker.environment;
         }
         if let WorkerAction::Open(tables) = by {
             table = Some(tables.get(TABLE).cloned().unwrap_or_default());
+            if let Some(next) = conversion.as_mut().filter(|it| it.converted != table) {
+                next.converted.clone_from(&table);
+                next.draft = None;
+            }
         }
+        worker.versions.next = conversion;
         if let Some(table) = table {
             self.replace_worker(node, table);
         }
     }
 
-    /// Starts another journal, which takes over the unanswered reads.
-    fn replace_worker(&mut self, node: usize, table: Table) {
+    /// Starts another journal, which takes over the unanswered reads. Returns the old journal.
+    fn replace_worker(&mut self, node: usize, table: Table) -> Journal {
         let worker = &mut self.nodes[node].worker;
         let new = worker.new_journal(&self.unit_times);
+        worker.is_halted = false;
         let journal = &mut worker.journal;
-        for read in std::mem::replace(journal, new).reads() {
+        let old = std::mem::replace(journal, new);
+        for read in old.reads() {
             journal.add(read);
         }
         self.start_process(node, table);
+        old
     }
 
     /// Performs the waiting requests, up to a commit whose migration has not ended.
     pub(super) fn pass_waiting(&mut self, node: usize) {
+        let applied = self.nodes[node].replica.as_ref().map_or(0, Replica::applied);
         while let Some(action) = self.nodes[node].worker.waiting.pop_front() {
             let worker = &mut self.nodes[node].worker;
             let WorkerAction::Code(change) = &action else {
@@ -151,11 +174,21 @@ impl World {
             };
             match change {
                 CodeAction::Load(code, _) => {
-                    (worker.versions, worker.is_loading) = (Versions::of(code), true);
+                    worker.versions =
+                        Versions { next: worker.versions.next.take(), ..Versions::of(code) };
+                    worker.is_loading = true;
                     self.replace_worker(node, Table::default());
                     self.record("code loaded");
                 }
                 CodeAction::Migrate(it, version) => self.begin_migration(node, it, *version),
+                CodeAction::Convert(it, version) => {
+                    if worker.versions.next.as_ref().is_some_and(|next| next.migration.id == it.id)
+                    {
+                        self.record("conversion outlived a repair");
+                    } else {
+                        self.begin_migration(node, it, *version);
+                    }
+                }
                 CodeAction::Prepare(it) => self.begin_migration(node, it, Version::V1),
                 CodeAction::Finish => {
                     let next = worker.versions.next.as_mut().expect("it follows a migration");
@@ -164,8 +197,12 @@ impl World {
                 }
                 CodeAction::Abort => worker.versions.next = None,
                 CodeAction::Commit(code, spared) => {
-                    let next = worker.versions.next.as_mut().expect("it follows a migration");
-                    next.is_committed = true;
+                    worker.is_halted =
+                        worker.versions.next.as_ref().is_none_or(|it| it.converted.is_some());
+                    let Some(next) = worker.versions.next.as_mut() else {
+                        return worker.waiting.push_front(action);
+                    };
+                    next.committed_at.get_or_insert(applied);
                     let suffix = format!(" in {}", next.migration.id.0);
                     assert!(
                         spared.iter().all(|it| it.ends_with(&suffix)),
@@ -181,6 +218,7 @@ impl World {
     }
 
     fn begin_migration(&mut self, node: usize, migration: &Migration, version: Version) {
+        let is_conversion = migration.options.conversion.is_some();
         let stage = if version == Version::V1 { Stage::Dump } else { Stage::Background };
         let busy_until = self.now + self.migration_time();
         let worker = &mut self.nodes[node].worker;
@@ -195,8 +233,9 @@ impl World {
             is_paused: false,
             dump: None,
             draft: None,
-            is_committed: false,
-            may_spare: version >= Version::V3 && node % 2 == 1,
+            committed_at: None,
+            may_spare: version >= Version::V3 && node % 2 == 1 && !is_conversion,
+            converted: is_conversion.then(|| worker.process.table()),
         });
         self.record("migration started");
     }
@@ -226,11 +265,18 @@ impl World {
             return;
         };
         let checkpoints = worker.journal.checkpoints();
-        if checkpoints.stored < next.checkpoint {
+        let needs_old_worker = next.converted.is_none();
+        if environment(&next.migration.code) != worker.environment {
+            self.fail_to_load(node, &mut next);
+        } else if needs_old_worker
+            && (checkpoints.stored < next.checkpoint || !worker.has_process())
+        {
             let has_failed = checkpoints.failure.as_ref().is_some_and(|it| it.0 >= next.checkpoint);
             // After the commit, no further checkpoint reaches the old worker.
-            if has_failed || next.is_committed && checkpoints.needs_another(next.checkpoint) {
-                if next.is_committed {
+            if has_failed
+                || next.committed_at.is_some() && checkpoints.needs_another(next.checkpoint)
+            {
+                if next.committed_at.is_some() {
                     self.record("committed upgrade lacked its checkpoint");
                 }
                 self.fail_migration(node, &mut next);
@@ -238,7 +284,9 @@ impl World {
         } else if self.random.chance(self.failed_migrations_percent) {
             self.fail_migration(node, &mut next);
         } else {
-            if next.stage != Stage::Dump {
+            if let Some(table) = next.converted.clone() {
+                next.catch_up(&StoredTable { store: self.store(node), table }).unwrap();
+            } else if next.stage != Stage::Dump {
                 let records = &mut self.nodes[node].worker.process.objects.records;
                 next.catch_up(records.source()).unwrap();
             }
@@ -263,7 +311,22 @@ impl World {
         let Some(node) = self.nodes.iter().find(|node| node.id == id) else { return false };
         let stored = node.worker.journal.checkpoints().stored;
         let next = node.worker.versions.next.as_ref();
-        next.is_some_and(|next| next.is_committed && stored < next.checkpoint)
+        next.is_some_and(|next| next.committed_at.is_some() && stored < next.checkpoint)
+    }
+
+    /// The new code needs another environment.
+    fn fail_to_load(&mut self, node: usize, next: &mut NextWorker) {
+        if next.converted.is_none() {
+            return self.fail_migration(node, next);
+        }
+        next.busy_until = self.now + 2_000_000;
+        let reason = "another environment".into();
+        let event = if next.committed_at.is_some() {
+            Event::NotLoaded(reason)
+        } else {
+            Event::NextNotLoaded(next.migration.id, reason)
+        };
+        self.post(node, event);
     }
 
     fn fail_migration(&mut self, node: usize, next: &mut NextWorker) {
@@ -272,7 +335,7 @@ impl World {
             next.stage = Stage::Background;
         }
         let reason = "the worker died".into();
-        if next.is_committed {
+        if next.committed_at.is_some() {
             self.record("migration failed after the commit");
             self.post(node, Event::MigrationFailedAfterCommit(reason));
         } else {
@@ -290,15 +353,32 @@ impl World {
         if let Some(dump) = &next.dump {
             list = objects.restore(dump);
         }
-        let is_known = slot.worker.has_caught_up();
+        let conversion = next.migration.options.conversion;
+        let is_known = slot.worker.has_caught_up() && conversion.is_none();
         assert!(!is_known || list == *slot.list.lock().unwrap(), "the draft lacks changes");
 
-        list.push(version(code));
-        objects.appended(&list, 0);
+        // Repeated calls must get their first results, so such a conversion leaves the list as it is.
+        if matches!(conversion, None | Some(Repeats::Nothing)) {
+            list.push(version(code));
+            objects.appended(&list, 0);
+        }
         for (old, new) in &next.migration.changes.renamed {
             objects.move_class(old, Some(new));
         }
-        self.replace_worker(node, table);
+        let old_journal = self.replace_worker(node, table);
+        if conversion.is_some() {
+            let slot = &mut self.nodes[node];
+            slot.worker.journal.repeat_steps_of(&old_journal);
+            if conversion != Some(Repeats::Nothing) {
+                slot.worker.repeats_until = next.committed_at.unwrap();
+            }
+            self.post(node, Event::Restored(Ok(())));
+            self.record(if conversion == Some(Repeats::Nothing) {
+                "converted the leader's checkpoint"
+            } else {
+                "converted the own checkpoint"
+            });
+        }
         let dump = next.dump.map(|_| objects.dump(&list));
         match &dump {
             Some(dump) => self.restore_dump(node, dump),
@@ -306,6 +386,12 @@ impl World {
         }
         self.nodes[node].worker.journal.start_from(dump);
         self.post(node, Event::WorkerAvailable(Ok(())));
+    }
+
+    /// Whether that replica is finishing a conversion.
+    pub(crate) fn finishes_conversion(&self, node: usize) -> bool {
+        let next = self.nodes[node].worker.versions.next.as_ref();
+        self.is_up(node) && next.is_some_and(|next| next.converted.is_some() && next.is_paused)
     }
 
     /// Checks that the worker runs the version whose migration was the last one in its list.

@@ -39,6 +39,7 @@ impl World {
             disk: Disk::default(),
             served: false,
             learner: false,
+            environment: 0,
             backlog_limit: None,
             versions: self.release,
             was_asked_to_stop: false,
@@ -133,7 +134,9 @@ impl World {
         let store = slot.disk.thread.store.clone();
         slot.worker =
             Worker::new(store, slot.crash_file.open(), &slot.partial_file, &self.unit_times);
-        if self.witnesses.contains(&node) {
+        slot.worker.environment = slot.environment;
+        // The files of a host import only in the first environment.
+        if self.witnesses.contains(&node) || slot.environment != 0 {
             Hosting::new(&LIST.class)
         } else if self.hosted {
             crate::list::hosted(&LIST)
@@ -164,6 +167,7 @@ impl World {
             session_secret: [1; 32],
             salt: Salt(u128::from(seed).to_le_bytes()),
             stays_alone: false,
+            awaits_upgrade: self.awaits_upgrades,
             founders: if is_founder { self.founders.clone() } else { Vec::new() },
             removes_durable: self.removes_durable,
             greeting: Duration::from_millis(300),

@@ -351,7 +351,8 @@ impl World {
         let is_checked = self.has_sets
             && !self.sends_poison
             && self.unit_times.factor == 0
-            && !self.has_diverged;
+            && !self.has_diverged
+            && index > slot.worker.repeats_until;
         let replica = slot.replica.as_ref().filter(|_| is_checked);
         let Some(view) = replica.and_then(|replica| replica.status().view) else { return };
         let (order, calls) = (slot.worker.process.iteration_order, slot.list.lock().unwrap().len());

@@ -40,6 +40,13 @@ pub(super) struct Worker {
     pub(super) journal: Journal,
     pub(super) process: WorkerProcess,
     pub(super) versions: Versions,
+    /// The Python and the packages of the replica's process.
+    pub(super) environment: u8,
+    /// A conversion repeats the steps up to this entry without their checkpoints, so sets have another
+    /// order than in the first run of these steps.
+    pub(super) repeats_until: u64,
+    /// Whether the commit of a conversion has ended the worker with the old code.
+    pub(super) is_halted: bool,
     /// Requests that wait for the switch to other code.
     pub(super) waiting: VecDeque<WorkerAction>,
     /// The size of each step whose result the replica lacks, by its number.
@@ -107,6 +114,11 @@ impl Worker {
         journal.set_crash_record(Rc::clone(&self.record));
         journal.set_last_partial(Rc::clone(&self.last_partial));
         journal
+    }
+
+    /// Whether a process runs, because the code loads in this environment.
+    pub(super) fn has_process(&self) -> bool {
+        self.versions.environment == self.environment && !self.is_halted
     }
 
     /// Whether the process has run all requests of the journal.
@@ -189,6 +201,15 @@ impl World {
     /// Passes on all requests that need not wait.
     pub(super) fn feed_worker(&mut self, node: usize) {
         self.pass_waiting(node);
+        let worker = &mut self.nodes[node].worker;
+        if !worker.has_process() {
+            if worker.is_halted {
+                worker.is_loading = false;
+                worker.process.requests.clear();
+                worker.process.answers.clear();
+            }
+            return self.wake_worker(node);
+        }
         if self.nodes[node].worker.journal.is_invalid() {
             self.replace_process(node);
         }
@@ -262,6 +283,12 @@ impl World {
         }
         self.report_step_time(node);
         let worker = &mut self.nodes[node].worker;
+        if !worker.has_process() {
+            if std::mem::take(&mut worker.is_loading) {
+                self.post(node, Event::NotLoaded("another environment".into()));
+            }
+            return;
+        }
         if std::mem::take(&mut worker.is_loading) && !worker.journal.is_restoring() {
             self.post(node, Event::Restored(Ok(())));
         }

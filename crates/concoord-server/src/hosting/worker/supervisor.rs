@@ -71,19 +71,30 @@ pub(super) struct Host {
     stored_checkpoints: Cell<u64>,
     /// See [`WorkerSpec::is_renewed`].
     renewal_due: Notify,
+    /// Why the code does not load, as long as no process has loaded it.
+    pub(super) load_failure: RefCell<Option<ExternalError>>,
 }
 
 type Exported = Result<Bytes, ExternalError>;
 
 pub(super) async fn start_and_supervise(host: Rc<Host>) {
-    let started = Process::start(&host.spec, &host.code, &host.default_class, &host.tables).await;
+    let known_failure = host.load_failure.borrow().clone();
+    let started = match known_failure {
+        Some(reason) => Err(reason),
+        None => Process::start(&host.spec, &host.code, &host.default_class, &host.tables)
+            .await
+            .map_err(|error| error.to_string().into()),
+    };
     let process = match started {
         Ok(process) => process,
-        Err(error) => {
+        Err(reason) => {
+            host.load_failure.replace(Some(reason.clone()));
             // The core decides whether the replica stops. If it stays, the cause may go away.
-            host.inbox.post(Event::Restored(Err(error.to_string().into())));
+            host.inbox.post(Event::NotLoaded(reason));
             let mut pause = RESTART_PAUSE_MAX;
-            host.replace(&mut pause).await
+            let process = host.replace(&mut pause).await;
+            host.load_failure.take();
+            process
         }
     };
     if !host.journal.borrow().is_restoring() {
@@ -158,6 +169,7 @@ impl Host {
             export_tx: Cell::new(None),
             stored_checkpoints: Cell::new(0),
             renewal_due: Notify::new(),
+            load_failure: RefCell::default(),
         })
     }
 

@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use concoord_core::replica::Event;
 use concoord_protocol::activity::MigrationStatus;
-use concoord_protocol::code::Migration;
+use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::version::Version;
 use tokio::time::sleep;
 
+use crate::hosting::local_code::conversion_exporter;
 use crate::hosting::migration::{Migrator, Old, check_removed};
+use crate::hosting::record_service::WorkerTables;
 use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
 use crate::node::config::WorkerSpec;
 use crate::node::inbox::Inbox;
@@ -48,12 +50,29 @@ pub(super) enum Successor {
     NoWorker,
 }
 
+/// Why an attempt has failed.
+enum Failure {
+    /// The new code of a conversion does not load on this host.
+    NotLoaded(LoadError),
+    Migration(LoadError),
+}
+
+impl From<LoadError> for Failure {
+    fn from(error: LoadError) -> Self {
+        Self::Migration(error)
+    }
+}
+
 /// Migrates the objects of a worker, or starts the first one.
 pub(super) struct Attempt {
     pub(super) spec: WorkerSpec,
     pub(super) store: SharedStore,
     pub(super) inbox: Inbox,
+    pub(super) old_code: Arc<Code>,
+    /// The worker with that code. A conversion has none.
     pub(super) worker: Option<Rc<Worker>>,
+    /// The tables that a conversion reads.
+    pub(super) converted: Option<WorkerTables>,
     /// The checkpoint of that worker at which the upgrade began.
     pub(super) first_checkpoint: u64,
     pub(super) migration: Migration,
@@ -67,25 +86,28 @@ impl Attempt {
         let id = self.migration.id;
         loop {
             let result = if version < Version::V2 {
-                self.migrate_dump().await
+                self.migrate_dump().await.map_err(Failure::from)
             } else {
                 self.migrate_tables(version).await
             };
-            let reason = match result {
+            let is_committed = self.progress.committed.get().is_some();
+            let text = |error: LoadError| {
+                String::from_iter(error.to_string().chars().take(REASON_CHARS_MAX)).into()
+            };
+            let event = match result {
                 Ok(migrated) => {
                     self.progress.result.set(Some(migrated));
                     // After a commit, this only wakes the replica.
                     return self.inbox.post(Event::Prepared(id, Ok(BTreeSet::new())));
                 }
-                Err(error) => {
-                    String::from_iter(error.to_string().chars().take(REASON_CHARS_MAX)).into()
+                Err(Failure::NotLoaded(error)) if is_committed => Event::NotLoaded(text(error)),
+                Err(Failure::NotLoaded(error)) => Event::NextNotLoaded(id, text(error)),
+                Err(Failure::Migration(error)) if is_committed => {
+                    Event::MigrationFailedAfterCommit(text(error))
                 }
+                Err(Failure::Migration(error)) => Event::Prepared(id, Err(text(error))),
             };
-            self.inbox.post(if self.progress.committed.get().is_some() {
-                Event::MigrationFailedAfterCommit(reason)
-            } else {
-                Event::Prepared(id, Err(reason))
-            });
+            self.inbox.post(event);
             sleep(RETRY_PAUSE).await;
         }
     }
@@ -96,7 +118,7 @@ impl Attempt {
         Ok(Successor::Process(Box::new(process)))
     }
 
-    async fn migrate_tables(&self, version: Version) -> Result<Successor, LoadError> {
+    async fn migrate_tables(&self, version: Version) -> Result<Successor, Failure> {
         let Self { migration, progress, .. } = self;
         self.status.replace(MigrationStatus {
             code: migration.code.digest(),
@@ -107,7 +129,10 @@ impl Attempt {
             self.await_pause(None).await?;
             return Ok(Successor::NoWorker);
         }
-        let mut migrator = self.start(version).await?;
+        let mut migrator = match &self.converted {
+            Some(tables) => self.start_conversion(tables, version).await?,
+            None => self.start(version).await?,
+        };
         self.migrate_needed(&mut migrator, version).await?;
         // Calls may have stored further types meanwhile.
         self.migrate_needed(&mut migrator, version).await?;
@@ -140,8 +165,29 @@ impl Attempt {
         });
         let (store, worker, migration) =
             (self.store.clone(), self.worker.clone(), self.migration.clone());
-        let old = Old { store, tables: tables.collect(), worker, migration, version };
+        let tables = WorkerTables::new(store.clone(), tables.collect());
+        let old = Old { store, tables, worker, migration, version };
         Migrator::start(&self.spec, old, Rc::clone(&self.status)).await
+    }
+
+    /// Starts the new worker, and a process that exports the `tables` in place of the old worker.
+    async fn start_conversion(
+        &self,
+        tables: &WorkerTables,
+        version: Version,
+    ) -> Result<Migrator, Failure> {
+        let Self { spec, store, old_code, migration, .. } = self;
+        let old = Old {
+            store: store.clone(),
+            tables: tables.clone(),
+            worker: None,
+            migration: migration.clone(),
+            version,
+        };
+        let started = Migrator::start(spec, old, Rc::clone(&self.status)).await;
+        let mut migrator = started.map_err(Failure::NotLoaded)?;
+        migrator.set_exporter(conversion_exporter(old_code, migration, spec, tables).await?);
+        Ok(migrator)
     }
 
     /// Migrates the classes that need it and have no draft yet. Returns the spared ones.
@@ -151,13 +197,13 @@ impl Attempt {
         version: Version,
     ) -> Result<BTreeSet<String>, LoadError> {
         let Migration { code, changes, .. } = &self.migration;
-        let old = self.worker.as_ref().map(|it| Arc::clone(it.code())).unwrap_or_default();
+        let old = &self.old_code;
         let spared = match self.progress.committed.get() {
             Some(spared) => spared.clone(),
-            None if version < Version::V3 => BTreeSet::new(),
-            None => migrator.find_spared(&changes.sparable_classes(&old, code)).await?,
+            None if version < Version::V3 || self.converted.is_some() => BTreeSet::new(),
+            None => migrator.find_spared(&changes.sparable_classes(old, code)).await?,
         };
-        let mut classes = changes.migrated_classes(&old, code);
+        let mut classes = changes.migrated_classes(old, code);
         classes.retain(|class| !spared.contains(class));
         if self.progress.committed.get().is_none() {
             migrator.check_space(&classes)?;

@@ -60,11 +60,14 @@ impl Driver {
                 // Publish first: a user who sees that calls are served may query the DNS at once.
                 self.publish();
                 if let Some(serving) = serving.take() {
-                    local_code::report_difference(
-                        &self.local_code,
-                        self.workers.spec().packages,
-                        &self.replica.borrow(),
-                    );
+                    // A replica that awaits an upgrade has logged the difference already.
+                    if !self.replica.borrow().awaits_upgrade() {
+                        local_code::report_difference(
+                            &self.local_code,
+                            self.workers.spec().packages,
+                            &self.replica.borrow(),
+                        );
+                    }
                     serving();
                 }
             }

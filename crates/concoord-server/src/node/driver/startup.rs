@@ -287,6 +287,7 @@ fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
         session_secret,
         salt,
         stays_alone: config.stays_alone,
+        awaits_upgrade: config.awaits_upgrade,
         member,
         bootstrap: Vec::new(),
         founders: config.founders.clone(),

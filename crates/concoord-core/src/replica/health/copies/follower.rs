@@ -16,6 +16,7 @@ use super::reconciliation::{Reconciliation, StageEnd, is_partial};
 use super::source::source;
 use crate::raft::Pace;
 use crate::reconcile::{CopyAnswer, PartialCheckpoint, Tolerated, WalkStep, WrittenKeys};
+use crate::replica::awaiting;
 use crate::replica::base::{Actions, Facts};
 use crate::replica::health::divergence::Divergence;
 use crate::replica::worker_lag::{Pressure, REPAIR_AGAIN};
@@ -47,6 +48,7 @@ enum RepairCause {
     Diverged,
     Lag,
     StuckWorker,
+    AwaitsUpgrade,
 }
 
 impl fmt::Display for RepairCause {
@@ -55,6 +57,7 @@ impl fmt::Display for RepairCause {
             Self::Diverged => "its copy was different",
             Self::Lag => "its worker was far behind",
             Self::StuckWorker => "no worker could reach its state",
+            Self::AwaitsUpgrade => "it awaits an upgrade",
         })
     }
 }
@@ -110,6 +113,12 @@ impl Pacing {
         let longest = PAUSE_MAX.min(4 * facts.config.compare_interval);
         self.pause = pause.min(longest).max(taken);
         self.last_end = Some(facts.now());
+    }
+
+    /// Starts the pause after a repair of a replica that awaits an upgrade. This pause does not grow.
+    fn record_routine(&mut self, taken: Duration, now: Duration) {
+        self.pause = PAUSE_MIN.max(taken);
+        self.last_end = Some(now);
     }
 
     /// Whether the last repair has ended less than `time` ago.
@@ -303,9 +312,15 @@ impl Follower {
             "this replica has taken {whose} state at entry {}: {cause}",
             reconciliation.index
         );
-        actions.note(Level::WARN, text);
+        // These repairs are the normal work of such a replica.
+        let is_routine = cause == RepairCause::AwaitsUpgrade;
+        actions.note(if is_routine { Level::DEBUG } else { Level::WARN }, text);
         reconciliation.end(true, actions);
-        self.pacing.record(facts.now().saturating_sub(since), facts);
+        let taken = facts.now().saturating_sub(since);
+        if is_routine {
+            return self.pacing.record_routine(taken, facts.now());
+        }
+        self.pacing.record(taken, facts);
         if cause == RepairCause::Lag {
             self.lag_repairs.retain(|at| facts.now() < *at + REPAIR_MEMORY);
             self.lag_repairs.push(facts.now());
@@ -421,9 +436,14 @@ impl Follower {
         if self.tolerates_lag(status, facts) {
             self.lags_at = None;
         }
+        if facts.awaits_upgrade() && self.pace() != Pace::Paused {
+            return self.follow_checkpoints(status, facts);
+        }
         let pause =
             if status.pressure == Pressure::Critical { PAUSE_MIN } else { self.pacing.pause };
         let is_pausing = self.pacing.has_ended_within(pause, facts.now());
+        // The code has loaded since that repair was planned.
+        self.repair.take_if(|it| it.cause == RepairCause::AwaitsUpgrade && it.since.is_none());
         if self.pace() == Pace::Paused || is_pausing {
             return false;
         }
@@ -436,13 +456,44 @@ impl Follower {
             && self.source.is_some_and(|source| may_be_ahead(source, facts))
             && self.reconciliation.is_none()
             && !self.is_source_partial;
-        let is_proposed = self.proposed_at.is_some_and(|at| facts.now() < at + PROPOSAL_TIMEOUT);
-        let is_due = (cause.is_some() || may_lag) && !is_proposed;
-        if is_due {
-            self.proposed_at = Some(facts.now());
-            self.awaits_comparison = true;
+        (cause.is_some() || may_lag) && self.begin_proposal(facts.now())
+    }
+
+    /// Plans a repair at the next comparison, for a replica that awaits an upgrade. Returns whether this
+    /// replica must propose that comparison. Usually the leader does so, at its own intervals.
+    fn follow_checkpoints(&mut self, status: LocalStatus<'_>, facts: Facts<'_>) -> bool {
+        let conversion = facts.machine.pending_upgrade().and_then(|it| it.options.conversion);
+        let is_paused = facts.machine.state().is_paused();
+        // A repair would begin the conversion again.
+        if is_paused && conversion.is_some_and(|it| awaiting::check_store(it, facts).is_ok()) {
+            self.repair = None;
+            return false;
         }
-        is_due
+        self.repair = Some(PlannedRepair { cause: RepairCause::AwaitsUpgrade, since: None });
+
+        let since_load = facts.machine.steps().since_load();
+        let is_outdated = since_load.has_steps || status.unstored_index.is_some();
+        let pause = if conversion.is_some() && is_paused {
+            Duration::ZERO
+        } else if conversion.is_some() || since_load.has_new_code || status.pressure > Pressure::Low
+        {
+            self.pacing.pause
+        } else {
+            2 * facts.config.compare_interval
+        };
+        is_outdated
+            && !self.pacing.has_ended_within(pause, facts.now())
+            && self.begin_proposal(facts.now())
+    }
+
+    /// Records that this replica proposes a comparison. Returns false if it has just proposed one.
+    fn begin_proposal(&mut self, now: Duration) -> bool {
+        if self.proposed_at.is_some_and(|at| now < at + PROPOSAL_TIMEOUT) {
+            return false;
+        }
+        self.proposed_at = Some(now);
+        self.awaits_comparison = true;
+        true
     }
 
     /// Whether this host stays slow, and its worker does not yet lag enough for another repair. A repair
