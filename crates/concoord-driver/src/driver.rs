@@ -151,7 +151,7 @@ impl Driver {
         if matches!(work, HostedStep::Fire(_) | HostedStep::Wake) {
             cascades.resume()?;
         }
-        if self.timers.take_report() {
+        if self.runner.rules().isolates_timers && self.objects().headers().has_overdue() {
             step.add_timers_left();
         }
         step.end(reply)

@@ -62,6 +62,8 @@ pub(crate) struct HostedSteps {
     /// The names of the object that each unfinished erasure concerns, by the number of its step.
     pub(super) erased: BTreeMap<u64, Vec<ObjectName>>,
     pub(super) since_load: SinceLoad,
+    /// The number of the worker's latest step, if that step has left due timers unfired.
+    step_with_left_timers: Option<u64>,
 }
 
 /// What the log has done to the hosted objects since this replica loaded its state. Without a worker,
@@ -269,6 +271,11 @@ impl HostedSteps {
         };
     }
 
+    /// Whether the worker's latest step has left due timers unfired.
+    pub(crate) const fn has_left_timers(&self) -> bool {
+        self.step_with_left_timers.is_some()
+    }
+
     /// Returns the rules for the events of a step; `None` for a read. Steps must ask in their order.
     pub(super) fn event_rules(&mut self, number: u64) -> Option<&StepRules> {
         self.get(number)?;
@@ -283,6 +290,11 @@ impl HostedSteps {
         let number = progress.number();
         let position = self.position(number)?;
         let (_, step) = *self.unfinished.get(position)?;
+        if let StepProgress::TimersLeft(_) = progress {
+            self.step_with_left_timers = Some(number);
+        } else {
+            self.step_with_left_timers.take_if(|earlier| *earlier < number);
+        }
         // A step may end other calls before it ends itself.
         if progress.is_last() {
             self.unfinished.remove(position);

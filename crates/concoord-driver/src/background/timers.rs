@@ -6,8 +6,9 @@
 //! that object fire. A read-only call may still see the state from before these timers.
 //!
 //! If a class is not deterministic, a follower may have overdue timers that the leader lacks. No turn
-//! comes for these timers, so all timers would stop at that follower. Therefore a step reports that
-//! timers are left, and the comparison of the answers takes such a follower out of service.
+//! comes for these timers, so all timers would stop at that follower. Therefore each step reports
+//! whether timers are left. The follower then hands reads back to the leader, and the comparison of
+//! the answers causes its repair.
 //!
 //! A timer of `call_later` follows log time, and a timer of `call_at` follows wall clock time. Each
 //! entry contains both times. The leader can only wait for a log time. So for a timer of `call_at`,
@@ -46,18 +47,11 @@ pub(crate) struct Timers {
     /// Whether some due timers were left unfired at the beginning of the running entry. From
     /// cluster version 3 on, the next entry learns this from a stored header.
     has_left_timers: Exclusive<bool>,
-    /// Whether the running step must tell the replica that due timers were left unfired.
-    must_report: Exclusive<bool>,
 }
 
 impl Timers {
     pub(crate) fn new(runner: Arc<Runner>, session_ends: SessionEnds) -> Self {
-        Self {
-            runner,
-            session_ends,
-            has_left_timers: Exclusive::default(),
-            must_report: Exclusive::default(),
-        }
+        Self { runner, session_ends, has_left_timers: Exclusive::default() }
     }
 
     /// Fires the first due timers at the beginning of an entry. Fires none if earlier entries have
@@ -83,16 +77,7 @@ impl Timers {
         }
         self.set_has_left_timers(first.is_some());
         self.runner.objects().headers().set_has_overdue(first.is_some());
-        if first.is_some() && self.runner.rules().isolates_timers {
-            self.must_report.with(|must_report| *must_report = true);
-        }
         Ok(())
-    }
-
-    /// Returns whether due timers were left unfired since the last call. Before cluster version 5,
-    /// this is always false.
-    pub(crate) fn take_report(&self) -> bool {
-        self.must_report.with(std::mem::take)
     }
 
     pub(crate) fn set_has_left_timers(&self, has_left_timers: bool) {

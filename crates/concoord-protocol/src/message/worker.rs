@@ -472,7 +472,7 @@ pub enum StepProgress {
     SkippedUnit(u64),
     /// The step with this number has removed these children of an erased object. They are erased, too.
     Erased(u64, Vec<ObjectName>),
-    /// Due timers were left unfired by the step with this number, or at the beginning of its entry.
+    /// Due timers are still left unfired at the end of the step with this number.
     /// Replicas compare this like a result. From cluster version 5 on.
     TimersLeft(u64),
 }

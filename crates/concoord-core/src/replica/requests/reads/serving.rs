@@ -257,6 +257,10 @@ impl Requests {
         actions: &mut Actions,
     ) {
         match asker {
+            // The leader may have fired these timers, if a class is not deterministic.
+            Asker::Leader(id, _) if machine.steps().has_left_timers() => {
+                actions.send(id, PeerMessage::ReadsDropped);
+            }
             Asker::Leader(id, number) => {
                 actions.send(id, PeerMessage::ReadResult(number, call.id(), outcome));
             }
