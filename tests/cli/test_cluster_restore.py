@@ -53,6 +53,17 @@ def test_large_source_fills_a_cluster_without_classes(project: Project, cluster:
     cluster.compare()
 
 
+def test_many_small_items_are_refused_above_the_memory_quota(project, cluster):
+    fill = "db.get(concoord.proxy.Map, 'm').update({str(n): n for n in range(10_000)})"
+    project.output(OPEN + "import concoord.proxy\n" + fill)
+    cluster.start(COUNTER)
+    # The items have far less than this as bytes, but not as objects.
+    cluster.ask("quota", "--memory-quota=2MiB")
+    refused = cluster.run("restore", project.data, "-b", cluster.bootstrap)
+    assert (refused.returncode, "--memory-quota" in refused.stderr) == (REFUSED, True)
+    assert cluster.ask("call", "getvalue") == "0\n"
+
+
 def test_code_that_the_replicas_cannot_run_changes_nothing(project, cluster, monkeypatch):
     tea = Tea(project, monkeypatch)
     project.write("shop.py", "import tea\n" + SHOP)

@@ -4,6 +4,10 @@ use concoord_protocol::quota::{ChosenQuotas, Excess, PerQuota, Refusing};
 use concoord_protocol::value::{Arguments, Exception, Value};
 use serde::{Deserialize, Serialize};
 
+/// Memory of a record of the state machine, besides its bytes. An entry of a `Map` takes this much,
+/// and other records less.
+pub(crate) const RECORD_BYTES: u64 = 550;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Quotas {
     /// `None` in version 1, and until the leader has measured a state from there or from a backup.

@@ -53,6 +53,7 @@ use concoord_store::{Checkpoint, NamedChanges, Store, Table, Tables, is_staged, 
 use super::Machine;
 use super::applying::{Applying, Effect, outcome_of, raised};
 use super::encoding::CapturedState;
+use super::quota_state::RECORD_BYTES;
 use super::records::{Loading, TABLE};
 use super::restore_state::PendingRestore;
 use super::state::State;
@@ -71,7 +72,7 @@ enum Failure {
     InProgress,
     #[error("this session has begun no restore")]
     NotBegun,
-    #[error("a client has written to the cluster: add --replace to replace that data")]
+    #[error("a client has written to the cluster meanwhile: repeat the command with --replace")]
     HasData,
     #[error(
         "a disk is nearly full, and each replica needs space for both the old data and the source: \
@@ -156,7 +157,8 @@ fn add_piece(
         return Err(Failure::DiskFull);
     }
     let memory_quota = state.quotas.limits.map_or(u64::MAX, |limits| limits.memory);
-    if state.restores.add_piece(bytes) > memory_quota {
+    let batch_bytes = state.restores.add_piece(bytes);
+    if batch_bytes > memory_quota {
         return Err(Failure::TooLarge(Size(memory_quota)));
     }
     if !ends_batch {
@@ -170,7 +172,14 @@ fn add_piece(
             state.restores.stage(records);
             Ok(None)
         }
-        Batch::Last(last) => Ok(Some(last)),
+        Batch::Last(last) => {
+            // Small records take far more memory as built-in objects than in the batch.
+            let records = last.records.iter().count() as u64;
+            if batch_bytes + records * RECORD_BYTES > memory_quota {
+                return Err(Failure::TooLarge(Size(memory_quota)));
+            }
+            Ok(Some(last))
+        }
     }
 }
 

@@ -46,7 +46,8 @@ impl Replica {
         let Some(needed_index) = self.actions.worker_waits_for() else { return };
         if self.snapshots.stored_index() >= Some(needed_index) {
             self.actions.release_worker();
-            if self.base.machine.has_worker() {
+            // The code may have failed to load while the store was writing.
+            if self.base.machine.has_worker() && !self.base.facts().awaits_upgrade() {
                 self.health.begin_restore(self.base.now());
             }
         }

@@ -265,7 +265,7 @@ fn check_one_state(world: &mut World, status: RestoreStatus) {
     }
     let client = world.client();
     let acquired = world.call(client, object(LOCK, "held"), "acquire", vec![false.into()]);
-    assert!(matches!(acquired, Ok(Value::Int(_)) | Err(Error::SessionExpired)), "{acquired:?}");
+    assert!(matches!(acquired, Ok(Value::Int(_))), "{acquired:?}");
 }
 
 fn durable_cluster(seed: u64) -> World {
@@ -357,8 +357,8 @@ fn write_during_a_restore_into_an_unused_cluster_is_not_replaced() {
     send_all(&mut world, operator, &parts);
     append(&mut world, client, 1).unwrap();
 
-    assert!(refusal(&mut world, operator, &last).contains("add --replace"));
-    assert!(refusal(&mut world, operator, &parts[0]).contains("add --replace"));
+    assert!(refusal(&mut world, operator, &last).contains("with --replace"));
+    assert!(refusal(&mut world, operator, &parts[0]).contains("with --replace"));
     assert_eq!(append(&mut world, client, 2), Ok(Value::Int(1)));
 }
 

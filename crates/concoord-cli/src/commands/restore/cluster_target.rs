@@ -27,12 +27,15 @@ use crate::cluster_classes;
 use crate::commands::snapshot::write_backup;
 use crate::commands::{jobs, quota};
 use crate::exit::{Exit, Failure};
-use crate::member_statuses::{first, first_ready, reason};
+use crate::member_statuses::{ask_all, first, first_ready, reason};
 use crate::options::cluster::ClusterOptions;
 use crate::output::{grouped, note, say};
 
 /// How long replicas that have just been started may take to form a cluster.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a member may take to tell its status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 
@@ -54,6 +57,7 @@ pub(super) fn restore(
 ) -> Result<(), Failure> {
     let boot = cluster.bootstrap();
     let view = serving_view(&boot)?;
+    check_no_rolling_update(&boot, &view)?;
     let source = replacement.open_source(&cluster.credentials()?.path(), Some(view.cluster))?;
     let uploader = Uploader::connect(&boot)?;
     let is_unused = uploader.status()?.is_unused;
@@ -132,6 +136,21 @@ fn serving_view(boot: &str) -> Result<View, Failure> {
         }
         sleep(POLL_PAUSE);
     }
+}
+
+/// Fails while the hosts have different environments, since no code runs on all of them.
+fn check_no_rolling_update(boot: &str, view: &View) -> Result<(), Failure> {
+    for (member, _, answer) in ask_all(boot, view, STATUS_TIMEOUT) {
+        if answer.is_ok_and(|status| status.awaits_upgrade()) {
+            let text = format!(
+                "the replica {} has another Python or other packages than the cluster. Finish or undo \
+                 the rolling update first, or stop that replica",
+                member.address
+            );
+            return Err(Failure::new(Exit::Refused, text));
+        }
+    }
+    Ok(())
 }
 
 impl Target<'_> {

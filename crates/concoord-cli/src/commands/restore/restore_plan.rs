@@ -3,13 +3,17 @@
 use concoord_core::format::durable::SnapshotSummary;
 use concoord_protocol::code::Code;
 use concoord_protocol::view::ClusterId;
+use concoord_server::date::wall_ms;
 use concoord_server::observe::escape;
 
 use crate::commands::jobs;
-use crate::text::time::{ago, utc};
+use crate::text::time::{ago, in_words, utc};
 
 /// The plan names at most this many changed files.
 const FILES_MAX: usize = 5;
+
+/// The plan warns of a source whose time is this many seconds ahead of this host's clock.
+const FUTURE_SECONDS_MIN: u64 = 60;
 
 pub(super) struct Plan<'a> {
     pub(super) source_name: &'a str,
@@ -36,6 +40,14 @@ impl Plan<'_> {
             lines.extend(self.losses(target));
         } else {
             lines.push("No client has written to the target, so no data is lost.".into());
+        }
+        let future_seconds = source.time_ms.saturating_sub(wall_ms()) / 1000;
+        if future_seconds >= FUTURE_SECONDS_MIN {
+            lines.push(format!(
+                "- The source's time is {} in the future. `time.time()` in methods will stand still \
+                 for that long, unless you run `concoord clock reset` after the restore.",
+                in_words(future_seconds)
+            ));
         }
         if let Some(code) = self.target_code {
             lines.extend(self.code_changes(code));

@@ -38,12 +38,9 @@ use tracing::Level;
 
 use super::{PROPOSAL_TIMEOUT, StoreState};
 use crate::format::entry::Command;
+use crate::machine::quota_state::RECORD_BYTES;
 use crate::machine::{Machine, TABLE};
 use crate::replica::base::{Actions, Facts};
-
-/// Memory of a record of the state machine, besides its bytes. An entry of a `Map` takes this much,
-/// and other records less.
-const RECORD_BYTES: u64 = 550;
 
 /// Memory of a record in a store without a data folder, besides its bytes.
 const MEMORY_STORE_RECORD_BYTES: u64 = 250;
