@@ -81,7 +81,11 @@ fn correct_reasons_of_isolated_members(answers: &mut [Answered<'_>]) {
     for status in answers.iter_mut().filter_map(|(.., answer)| answer.as_mut().ok()) {
         // Releases 2.3 and 2.4 word the lack of a quorum differently, but both have these words.
         if status.reason.contains("calls continue when") || status.reason.starts_with(ELECTING) {
-            status.reason = ISOLATED.into();
+            status.reason = if status.awaits_upgrade() {
+                format!("{}; {ISOLATED}", Status::AWAITS_UPGRADE)
+            } else {
+                ISOLATED.into()
+            };
         }
     }
 }

@@ -148,6 +148,12 @@ pub enum Repeats {
     Calls,
 }
 
+impl Repeats {
+    /// The option of `concoord upgrade` that allows [`Self::Calls`]. A replica names the option if it
+    /// needs that permission, and the command recognizes such a refusal by the name.
+    pub const CALLS_OPTION: &str = "--repeat-calls";
+}
+
 /// Whether an upgrade undoes the last one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Direction {

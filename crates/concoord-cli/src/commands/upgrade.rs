@@ -202,8 +202,11 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     if options.names_nothing() && !options.wait && !voters.any_awaits() {
         return Err(Failure::usage(if options.repeat_calls {
             "--repeat-calls needs a folder, as in -b ./data, or replicas that await an upgrade"
-        } else {
+        } else if folder.is_some() || voters.any_answers() {
             "name a CLASS, as in `concoord upgrade shop.Product`: no replica awaits an upgrade"
+        } else {
+            "name a CLASS, as in `concoord upgrade shop.Product`. If you are updating Python or \
+             packages, check -b and the key with `concoord status`: no replica has answered"
         }));
     }
     options.report().during(|| {

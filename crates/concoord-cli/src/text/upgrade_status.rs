@@ -13,7 +13,8 @@ pub(crate) fn to_line(view: &View, answers: &[Answered<'_>]) -> Option<String> {
         return None;
     }
     let count = view.voters_with_objects().count();
-    let running = match voters(answers, Status::serves_calls).as_slice() {
+    let serving = voters(answers, Status::serves_calls);
+    let running = match serving.as_slice() {
         [] => "No voter runs methods, so hosted calls wait.".into(),
         [only] => format!("Only {only} runs methods. If it fails, hosted calls wait."),
         several => format!("{} voters run methods.", several.len()),
@@ -23,6 +24,8 @@ pub(crate) fn to_line(view: &View, answers: &[Answered<'_>]) -> Option<String> {
          and packages back, and finish that rollout first."
     } else if 2 * awaiting.len() > count {
         "Run `concoord upgrade` with the new Python and packages, or put these hosts back."
+    } else if serving.len() < 2 {
+        "Stop no further host until two voters run methods."
     } else {
         "Go on with the rolling update."
     };

@@ -84,8 +84,9 @@ pub(crate) enum UnfitStore {
     )]
     PredatesUpgrade,
     #[error(
-        "its last calls ({0}) must run again. `concoord upgrade --repeat-calls` runs them with the \
-         new Python and packages, which may compute other results"
+        "its last calls ({0}) must run again. `concoord upgrade {option}` runs them with the new \
+         Python and packages, which may compute other results",
+        option = Repeats::CALLS_OPTION
     )]
     LacksCalls(u64),
 }

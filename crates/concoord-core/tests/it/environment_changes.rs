@@ -50,6 +50,18 @@ fn rollout_stops_before_the_last_worker_and_goes_on_after_the_upgrade() {
 }
 
 #[test]
+fn replica_that_awaits_is_not_ready_while_its_disk_hangs() {
+    let mut world = three_replicas();
+    update(&mut world, 0, 1);
+    assert!(world.is_ready(0));
+    world.slow_disk(0, 600 * SECOND);
+    world.add_client(5);
+    world.run_for(3 * SECOND);
+    assert!(!world.is_ready(0));
+    assert!(world.reason(0).contains("disk"), "{}", world.reason(0));
+}
+
+#[test]
 fn hosted_calls_wait_while_the_last_worker_is_away() {
     let mut world = three_replicas();
     update(&mut world, 0, 1);

@@ -16,7 +16,7 @@ pub(super) fn report_serving(address: &Address, is_witness: bool) {
         tracing::info!("{address} votes as a witness and serves no calls");
     } else {
         say(format!("REPLICA-{address} connected."));
-        tracing::info!("the replica at {address} is ready");
+        tracing::info!("calls are served at {address}");
     }
     if let Err(error) = notify_systemd() {
         tracing::warn!("systemd could not be notified that calls are served: {error}");

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use concoord::Status;
 use concoord_protocol::code::{Repeats, UpgradeError};
@@ -30,10 +30,15 @@ const BACKUP_FOLDER: &str = "./concoord-backups";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// `--wait` tries again after this time even without news, since a replica may just have been busy.
+const RETRY_INTERVAL: Duration = Duration::from_mins(1);
+
 /// The voters that hold objects, at one moment.
 #[derive(Default)]
 pub(super) struct Voters {
     count: usize,
+    /// How many of the voters have answered.
+    answering: usize,
     awaiting: Vec<Status>,
     /// The voters that serve calls, and so run methods.
     serving: Vec<Status>,
@@ -52,6 +57,7 @@ impl Voters {
             }
             voters.count += 1;
             let Ok(status) = answer else { continue };
+            voters.answering += 1;
             if status.awaits_upgrade() {
                 voters.awaiting.push(status);
             } else if status.serves_calls() {
@@ -65,7 +71,8 @@ impl Voters {
     pub(super) fn conversion(&self, repeats_calls: bool) -> Option<Repeats> {
         if 2 * self.awaiting.len() <= self.count {
             None
-        } else if !self.serving.is_empty() {
+        } else if self.answering > self.awaiting.len() {
+            // A voter that is not ready at this moment may still have the old environment.
             Some(Repeats::Nothing)
         } else if repeats_calls {
             Some(Repeats::Calls)
@@ -80,8 +87,12 @@ impl Voters {
         // If calls must be repeated, the operator has to decide. But a voter that was silent or not
         // ready may still have the old environment, and make that needless.
         let needs_decision =
-            failure.message.contains("--repeat-calls") && self.awaiting.len() == self.count;
+            failure.message.contains(Repeats::CALLS_OPTION) && self.awaiting.len() == self.count;
         failure.message.starts_with(&beginning) && !needs_decision
+    }
+
+    pub(super) const fn any_answers(&self) -> bool {
+        self.answering > 0
     }
 
     pub(super) const fn any_awaits(&self) -> bool {
@@ -115,7 +126,7 @@ impl Voters {
     }
 
     /// Waits until most voters await an upgrade, and something has changed since this moment that may let
-    /// the next attempt succeed.
+    /// the next attempt succeed, or [`RETRY_INTERVAL`] has passed.
     pub(super) fn wait_for_more(
         &self,
         boot: &str,
@@ -124,6 +135,7 @@ impl Voters {
         note("Waiting for hosts with this Python and these packages. Ctrl-C ends the wait.");
         let mut shown = self.awaiting.len();
         let mut has_news = false;
+        let retry_at = Instant::now() + RETRY_INTERVAL;
         loop {
             thread::sleep(POLL_INTERVAL);
             if is_interrupted.load(Ordering::Relaxed) {
@@ -140,7 +152,8 @@ impl Voters {
             }
             has_news |= now.serving.len() > self.serving.len();
             has_news |= now.awaiting.iter().any(|status| !self.has_seen(status));
-            if has_news && now.conversion(false).is_some() {
+            let is_due = has_news || Instant::now() >= retry_at;
+            if is_due && now.conversion(false).is_some() {
                 return Ok(now);
             }
         }
