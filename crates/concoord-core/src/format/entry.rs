@@ -82,8 +82,8 @@ pub enum Command {
     Retry(Attempt),
     /// As [`Command::Call`], for a client that gets no common values. Such a result fails the call.
     LimitedCall(Call, Lack),
-    /// Replace the salt. A leader puts this before the first other command of its term, in the same
-    /// entry. This and the following commands need version 5.
+    /// Replace the salt. A leader that has followed no other leader puts this before the first other
+    /// command of its term, in the same entry. This and the following commands need version 5.
     Salt(Salt),
 }
 

@@ -78,6 +78,9 @@ impl Replica {
         let has_changes = !commands.iter().all(Command::only_advances_time);
         let step_before = self.base.machine.steps().last_step();
         self.base.machine.set_times(times);
+        if self.base.facts().consensus.leader().is_some_and(|leader| leader != self.base.id()) {
+            self.requests.note_following();
+        }
         if let Some(Command::Salt(salt)) = commands.first() {
             self.base.machine.set_salt(*salt);
         }

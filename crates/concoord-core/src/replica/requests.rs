@@ -132,6 +132,8 @@ pub(crate) struct Requests {
     collects_until: Option<Duration>,
     /// The last term in which this replica has proposed its salt.
     salted_term: Option<u64>,
+    /// Whether this process has applied an entry of another leader.
+    has_followed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -596,6 +598,11 @@ impl Requests {
 
 /// Sends clients the outcomes of their requests.
 impl Requests {
+    /// An entry is applied while another replica leads.
+    pub(crate) const fn note_following(&mut self) {
+        self.has_followed = true;
+    }
+
     /// An entry with that call is applied.
     pub(crate) fn applied(&mut self, call: &Call) {
         self.pending.applied(call.id());

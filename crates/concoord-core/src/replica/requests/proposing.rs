@@ -143,9 +143,13 @@ impl Requests {
         } else {
             self.queue.len()
         };
+        // A failover keeps the salt. The old leader may have fired a timer that is still due here, and
+        // that timer must draw the same values again.
+        let keeps_salt = self.has_followed && state.salt.is_some();
         // The salt shares an entry with the first other commands, so nothing runs in this term without it.
         let term = parts.consensus.term();
-        let needs_salt = self.salted_term != Some(term) && state.has_salts() && most > 0;
+        let needs_salt =
+            self.salted_term != Some(term) && state.has_salts() && !keeps_salt && most > 0;
         let salt = if needs_salt { Some(Command::Salt(parts.config.salt)) } else { None };
         let mut proposed = 0;
         for (entry, commands) in pack(times, salt.iter().chain(self.queue.iter().take(most))) {
