@@ -385,7 +385,8 @@ impl Replica {
             PeerMessage::Read(number, index, call) => {
                 let follows =
                     base.phase() == Phase::Joined && base.consensus.leader() == Some(from);
-                if follows && !has_wrong_state && !base.facts().awaits_upgrade() {
+                let is_able = !has_wrong_state && !base.facts().awaits_upgrade();
+                if follows && is_able && !base.machine.steps().has_left_timers() {
                     requests.handle_delegated(from, number, index, call);
                 } else {
                     actions.send(from, PeerMessage::ReadsDropped);

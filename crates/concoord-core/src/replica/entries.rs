@@ -78,7 +78,9 @@ impl Replica {
         let has_changes = !commands.iter().all(Command::only_advances_time);
         let step_before = self.base.machine.steps().last_step();
         self.base.machine.set_times(times);
-        if self.base.facts().consensus.leader().is_some_and(|leader| leader != self.base.id()) {
+        // A leader that has proposed commands in its term has seen to the salt.
+        let consensus = self.base.facts().consensus;
+        if !commands.is_empty() && term == consensus.term() && !consensus.is_leader() {
             self.requests.note_following();
         }
         if let Some(Command::Salt(salt)) = commands.first() {

@@ -47,8 +47,8 @@ pub struct Config {
     /// Random bytes. If this replica creates a cluster, they become part of the replicated state,
     /// and all replicas derive [session passwords](concoord_protocol::call::SessionPassword) from them.
     pub session_secret: [u8; 32],
-    /// Random bytes that are new in each process. This replica writes them to the log in each term
-    /// that it leads.
+    /// Random bytes that are new in each process. As a leader, this replica writes them to the log,
+    /// unless it has taken over from another leader.
     pub salt: Salt,
     /// Whether this replica serves a folder of `concoord.open` or `concoord dev`, and so is meant to be the only member.
     pub stays_alone: bool,

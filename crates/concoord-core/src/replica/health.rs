@@ -556,7 +556,7 @@ impl Health {
         {
             return Some(NotReady::Unhealthy(problem));
         }
-        // A replica that awaits an upgrade reports no other problem, but a rollout relies on its log.
+        // A replica that awaits an upgrade does not report a slow disk, but a rollout relies on its log.
         let log_delay = self.unpersisted.age(facts.now());
         if facts.awaits_upgrade() && log_delay > facts.config.disk_timeout {
             return Some(NotReady::Unhealthy(Problem::SlowDisk(log_delay)));

@@ -132,7 +132,7 @@ pub(crate) struct Requests {
     collects_until: Option<Duration>,
     /// The last term in which this replica has proposed its salt.
     salted_term: Option<u64>,
-    /// Whether this process has applied an entry of another leader.
+    /// Whether this process has applied commands of another leader, in the term of that leader.
     has_followed: bool,
 }
 
@@ -598,7 +598,7 @@ impl Requests {
 
 /// Sends clients the outcomes of their requests.
 impl Requests {
-    /// An entry is applied while another replica leads.
+    /// An entry with commands of the present leader is applied, and that leader is another replica.
     pub(crate) const fn note_following(&mut self) {
         self.has_followed = true;
     }

@@ -2,7 +2,7 @@
 
 - All clocks show the time of the current log entry, and do not advance during a call.
 - Random numbers and UUIDs are derived from the entry, the step, and a secret of the cluster. From
-  cluster version 5 on, the secret includes a salt, which each new leader replaces.
+  cluster version 5 on, the secret includes a salt, which is new after each start of the cluster.
 - Files to write, sockets, processes, threads and proxies raise `NonDeterministicError`.
 - A module that a step imports has random numbers of its own, and sees the time 0: after a restart,
   another step is the first to import it.

@@ -144,8 +144,9 @@ impl Requests {
             self.queue.len()
         };
         // A failover keeps the salt. The old leader may have fired a timer that is still due here, and
-        // that timer must draw the same values again.
-        let keeps_salt = self.has_followed && state.salt.is_some();
+        // that timer must draw the same values again. But after `force-solo`, the others may live on.
+        let has_other_voters = state.view.voters().count() > 1;
+        let keeps_salt = self.has_followed && has_other_voters && state.salt.is_some();
         // The salt shares an entry with the first other commands, so nothing runs in this term without it.
         let term = parts.consensus.term();
         let needs_salt =
