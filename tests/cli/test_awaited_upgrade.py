@@ -197,6 +197,29 @@ def test_waiting_upgrade_goes_on_when_the_last_worker_returns(tmp_path):
         assert order.sizes() == [0, 1]
 
 
+@pytest.mark.long
+def test_upgrade_repeats_no_calls_while_a_voter_is_still_loading_the_old_code(tmp_path):
+    with Hosts(tmp_path, 3) as hosts:
+        order = hosts.connect().get(Order, "a")
+        for n in 0, 1:
+            hosts.update(n, 2)
+            hosts.until(lambda n=n: hosts.metrics(n).get("concoord_awaits_upgrade"))
+        order.add(0)
+        hosts.kill(2)
+        # The import of the old package now waits for a file.
+        gate = tmp_path / "gate"
+        with (tmp_path / "tea1/tea.py").open("a") as tea:
+            tea.write(f"import os, time\nwhile not os.path.exists('{gate}'): time.sleep(0.1)\n")
+        hosts.update(2, 1)
+        hosts.await_reason(0, "no voter runs methods")
+        hosts.await_reason(2, "loading")
+        refused = hosts.upgrade(2, "--repeat-calls")
+        assert f"{hosts.addresses[2]} may have later calls" in refused.stderr
+        assert not (hosts.folder / "concoord-backups").exists()
+        gate.touch()
+        assert order.sizes() == [0]
+
+
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.long)])
 def test_hosts_that_were_updated_at_once_convert_like_a_folder(tmp_path, size):
     with Hosts(tmp_path, size) as hosts:

@@ -202,7 +202,7 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     if options.names_nothing() && !options.wait && !voters.any_awaits() {
         return Err(Failure::usage(if options.repeat_calls {
             "--repeat-calls needs a folder, as in -b ./data, or replicas that await an upgrade"
-        } else if folder.is_some() || voters.any_answers() {
+        } else if folder.is_some() || voters.any_is_known() {
             "name a CLASS, as in `concoord upgrade shop.Product`: no replica awaits an upgrade"
         } else {
             "name a CLASS, as in `concoord upgrade shop.Product`. If you are updating Python or \
@@ -229,7 +229,7 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
 /// How an attempt at an upgrade has ended, unless it has failed for good.
 enum Ending {
     Done,
-    /// Too few voters have the Python and the packages of the command so far.
+    /// Too few voters are known to have the Python and the packages of the command so far.
     LacksVoters(Failure),
 }
 
@@ -287,6 +287,8 @@ fn plan_and_carry_out(
         let text = "most voters await a switch of Python or packages, which can't rename or remove a \
                     class: do that in a later upgrade";
         return Err(Failure::new(Exit::Refused, text));
+    } else if let Err(failure) = voters.check_settled() {
+        return Ok(Ending::LacksVoters(failure));
     }
     match carry_out(options, &client, &cluster, (&plan, &new), voters, refusal) {
         Err(failure) if voters.may_pass_later(&failure) => {

@@ -24,6 +24,8 @@ pub(crate) fn to_line(view: &View, answers: &[Answered<'_>]) -> Option<String> {
          and packages back, and finish that rollout first."
     } else if 2 * awaiting.len() > count {
         "Run `concoord upgrade` with the new Python and packages, or put these hosts back."
+    } else if count == 2 {
+        "Update the other voter too, and then run `concoord upgrade`. Hosted calls wait meanwhile."
     } else if serving.len() < 2 {
         "Stop no further host until two voters run methods."
     } else {

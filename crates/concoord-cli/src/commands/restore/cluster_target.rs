@@ -1,7 +1,7 @@
 //! Replaces the data of a running cluster.
 //!
-//! All that can fail for a known reason comes before the upload: the checks of the source, its conversion,
-//! and the backup of the present data.
+//! The checks of the source, its conversion, and the backup of the present data all come before the upload.
+//! Only the replicas check the memory quota, at the end of the upload.
 
 use std::path::{Path, PathBuf};
 use std::thread::sleep;

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use concoord::Status;
 use concoord_protocol::code::{Repeats, UpgradeError};
@@ -30,18 +30,15 @@ const BACKUP_FOLDER: &str = "./concoord-backups";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// `--wait` tries again after this time even without news, since a replica may just have been busy.
-const RETRY_INTERVAL: Duration = Duration::from_mins(1);
-
 /// The voters that hold objects, at one moment.
 #[derive(Default)]
 pub(super) struct Voters {
     count: usize,
-    /// How many of the voters have answered.
-    answering: usize,
     awaiting: Vec<Status>,
     /// The voters that serve calls, and so run methods.
     serving: Vec<Status>,
+    /// The voters that answer, but neither await nor serve, as during their start.
+    unready: Vec<Status>,
     has_old_version: bool,
 }
 
@@ -57,11 +54,12 @@ impl Voters {
             }
             voters.count += 1;
             let Ok(status) = answer else { continue };
-            voters.answering += 1;
             if status.awaits_upgrade() {
                 voters.awaiting.push(status);
             } else if status.serves_calls() {
                 voters.serving.push(status);
+            } else {
+                voters.unready.push(status);
             }
         }
         voters
@@ -71,8 +69,7 @@ impl Voters {
     pub(super) fn conversion(&self, repeats_calls: bool) -> Option<Repeats> {
         if 2 * self.awaiting.len() <= self.count {
             None
-        } else if self.answering > self.awaiting.len() {
-            // A voter that is not ready at this moment may still have the old environment.
+        } else if !self.serving.is_empty() {
             Some(Repeats::Nothing)
         } else if repeats_calls {
             Some(Repeats::Calls)
@@ -91,8 +88,24 @@ impl Voters {
         failure.message.starts_with(&beginning) && !needs_decision
     }
 
-    pub(super) const fn any_answers(&self) -> bool {
-        self.answering > 0
+    /// Fails if it is still open whether any voter runs methods. The backup and the calls to repeat
+    /// both depend on that.
+    pub(super) fn check_settled(&self) -> Result<(), Failure> {
+        let Some(status) = self.unready.first() else { return Ok(()) };
+        if !self.serving.is_empty() {
+            return Ok(());
+        }
+        let text = format!(
+            "the replica {} may have later calls than the others, but is not ready ({}). Wait for that \
+             replica, or stop it",
+            status.replica.address,
+            member_statuses::reason(status)
+        );
+        Err(Failure::new(Exit::NotReady, text))
+    }
+
+    pub(super) const fn any_is_known(&self) -> bool {
+        self.count > 0
     }
 
     pub(super) const fn any_awaits(&self) -> bool {
@@ -126,7 +139,7 @@ impl Voters {
     }
 
     /// Waits until most voters await an upgrade, and something has changed since this moment that may let
-    /// the next attempt succeed, or [`RETRY_INTERVAL`] has passed.
+    /// the next attempt succeed.
     pub(super) fn wait_for_more(
         &self,
         boot: &str,
@@ -135,7 +148,6 @@ impl Voters {
         note("Waiting for hosts with this Python and these packages. Ctrl-C ends the wait.");
         let mut shown = self.awaiting.len();
         let mut has_news = false;
-        let retry_at = Instant::now() + RETRY_INTERVAL;
         loop {
             thread::sleep(POLL_INTERVAL);
             if is_interrupted.load(Ordering::Relaxed) {
@@ -152,8 +164,8 @@ impl Voters {
             }
             has_news |= now.serving.len() > self.serving.len();
             has_news |= now.awaiting.iter().any(|status| !self.has_seen(status));
-            let is_due = has_news || Instant::now() >= retry_at;
-            if is_due && now.conversion(false).is_some() {
+            has_news |= now.unready.len() != self.unready.len();
+            if has_news && now.conversion(false).is_some() {
                 return Ok(now);
             }
         }
