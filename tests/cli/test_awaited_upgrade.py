@@ -154,6 +154,7 @@ def test_rollout_to_different_versions_stops_and_can_be_undone(tmp_path):
         hosts.await_connected(0)
         too_early = hosts.upgrade(2)
         assert "1 of 3 voters awaits an upgrade, and the switch needs 2" in too_early.stderr
+        assert "the cluster has already" in hosts.upgrade(1, "--wait").stderr
         hosts.ask("snapshot", "save", "backup")
         restore = hosts.run("restore", "backup", "--replace", "-b", hosts.bootstrap)
         assert "Finish or undo the rolling update first" in restore.stderr

@@ -23,6 +23,9 @@ def test_upgrade_to_an_earlier_version_of_a_file_warns(tmp_path):
         assert not warns(300, "Shop")
         cluster.restart()
         assert warns(1, "Shop", "--dry-run")
+        unattended = cluster.run("upgrade", "--wait", "-b", cluster.bootstrap)
+        assert "To install them anyway, name a CLASS" in unattended.stderr
+        assert cluster.ask("call", "fee").strip() == "300"
         assert warns(1, "Shop")
         assert cluster.ask("call", "fee").strip() == "1"
         assert not warns(1, "Shop"), "the cluster has this version now"

@@ -31,6 +31,7 @@ use concoord_protocol::version::Version;
 use concoord_protocol::view::View;
 use concoord_server::hosting::next_code::{Findings, Installed};
 use concoord_server::hosting::python_process;
+use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
@@ -267,13 +268,28 @@ fn plan_and_carry_out(
     };
     if has_notes {
         let returning = earlier_files::carry_over(old, &mut new);
+        // Nobody watches a command that waits, and a rollback can't undo a switch of packages.
+        if !returning.is_empty() && options.names_nothing() {
+            let text = format!(
+                "the cluster has had this version of {} before, so the files on this host may be \
+                 out of date. To install them anyway, name a CLASS",
+                escape::line(&returning.join(", "))
+            );
+            return Err(Failure::new(Exit::Refused, text));
+        }
         if !returning.is_empty() && !options.rollback {
             options.report().earlier_files(returning);
         }
     }
     let refusal = report_findings(options, &findings, &plan, &python)?;
+    let switches = switches(old, &new);
+    if switches.is_empty() && voters.any_awaits() && options.names_nothing() {
+        note(
+            "Note: this command has the Python and the packages that the cluster has already, but \
+             some replicas have others. Update those hosts, or run the command on one of them.",
+        );
+    }
     if voters.conversion(options.repeat_calls).is_none() {
-        let switches = switches(old, &new);
         // With --python, the hosts may have both environments.
         let expects_rollout = options.wait
             || voters.any_awaits()

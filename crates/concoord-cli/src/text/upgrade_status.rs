@@ -23,7 +23,8 @@ pub(crate) fn to_line(view: &View, answers: &[Answered<'_>]) -> Option<String> {
         "A new release of ConCoord needs a rollout of its own: give these hosts their former Python \
          and packages back, and finish that rollout first."
     } else if 2 * awaiting.len() > count {
-        "Run `concoord upgrade` with the new Python and packages, or put these hosts back."
+        "Run `concoord upgrade` with the new Python and packages, unless an upgrade is running \
+         already. To give up, put these hosts back."
     } else if count == 2 {
         "Update the other voter too, and then run `concoord upgrade`. Hosted calls wait meanwhile."
     } else if serving.len() < 2 {

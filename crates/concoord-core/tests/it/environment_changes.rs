@@ -50,6 +50,17 @@ fn rollout_stops_before_the_last_worker_and_goes_on_after_the_upgrade() {
 }
 
 #[test]
+fn replica_that_awaits_has_no_fault_under_load() {
+    let mut world = three_replicas();
+    world.add_client(20_000);
+    update(&mut world, 0, 1);
+    for _ in 0..10 {
+        world.run_for(SECOND);
+        assert_eq!(world.host_faults(0), []);
+    }
+}
+
+#[test]
 fn replica_that_awaits_is_not_ready_while_its_disk_hangs() {
     let mut world = three_replicas();
     update(&mut world, 0, 1);

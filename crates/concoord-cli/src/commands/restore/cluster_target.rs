@@ -80,8 +80,8 @@ pub(super) fn restore(
     }
     note("- The cluster keeps its members, keys, revoked tokens and quotas.");
     if !is_unused && !replacement.may_replace && !replacement.is_dry_run {
-        let text = "clients have written to this cluster. Add --replace to replace their data; the \
-                    command then first saves a backup of that data";
+        let text = "this cluster has data, from clients or from an earlier restore. Add --replace to \
+                    replace that data; the command then first saves a backup of that data";
         return Err(Failure::new(Exit::Refused, text));
     }
 

@@ -302,6 +302,10 @@ impl Fitness {
         if self.log_behind(now) >= worker_lag::FAULT {
             return Some(HostFault::LogBehind(self.log_behind(now)));
         }
+        // Without a worker, steps wait by design.
+        if facts.awaits_upgrade() {
+            return None;
+        }
         if lag.time() >= worker_lag::FAULT {
             let fault =
                 if self.was_level { HostFault::WorkerBehind } else { HostFault::CatchingUp };
