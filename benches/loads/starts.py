@@ -15,7 +15,8 @@ from pathlib import Path
 
 from runner import builds
 from runner.tables import Rows
-from support import frames
+
+COUNTER = "tencounter.TenCounter"
 
 READY_MADE = (
     "concoord.object.jobs.Jobs",
@@ -39,8 +40,8 @@ def run(options: Namespace) -> Rows:
         "Python alone": _program("pass"),
         "import concoord": _program("import concoord"),
         "the same, and concoord.open": _program("import concoord; concoord.open"),
-        "a worker with one class": _worker(frames.COUNTER),
-        "the same, and the ready-made classes": _worker(frames.COUNTER, *READY_MADE),
+        "a worker with one class": _worker(COUNTER),
+        "the same, and the ready-made classes": _worker(COUNTER, *READY_MADE),
     }
     for name, start in starts.items():
         rounds = [[_milliseconds(start, it) for it in pythons] for _ in range(options.rounds)]
@@ -56,6 +57,9 @@ def _program(source: str) -> Callable[[Path], object]:
 
 
 def _worker(*classes: str) -> Callable[[Path], object]:
+    # This module imports `concoord`, which is not built yet when `benches/run` lists the loads.
+    from support import frames
+
     def start_and_end(python: Path) -> None:
         def start(command: list[str], **options: object) -> subprocess.Popen:
             return frames.start_as_a_replica_does([python, *command[1:]], **options)
