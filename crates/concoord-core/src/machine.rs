@@ -78,6 +78,7 @@ use self::hosted_steps::HostedSteps;
 pub(crate) use self::hosted_steps::{SkippedStep, StepResult};
 use self::objects::Objects;
 use self::quota_state::Quotas;
+pub(crate) use self::quota_state::RECORD_BYTES;
 use self::read_methods::ReadMethods;
 use self::recorder::Recorder;
 pub(crate) use self::records::TABLE;

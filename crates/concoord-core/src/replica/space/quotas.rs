@@ -38,8 +38,7 @@ use tracing::Level;
 
 use super::{PROPOSAL_TIMEOUT, StoreState};
 use crate::format::entry::Command;
-use crate::machine::quota_state::RECORD_BYTES;
-use crate::machine::{Machine, TABLE};
+use crate::machine::{Machine, RECORD_BYTES, TABLE};
 use crate::replica::base::{Actions, Facts};
 
 /// Memory of a record in a store without a data folder, besides its bytes.
