@@ -11,6 +11,7 @@ use super::Requests;
 use super::gate::Passing;
 use super::pending::RequestKey;
 use crate::format::entry::{Command, in_parts, pack};
+use crate::machine::State;
 use crate::peer::PeerMessage;
 use crate::replica::base::{Leader, Proposing};
 
@@ -100,6 +101,15 @@ impl Requests {
         self.gate.pass(parts.consensus.applied_index(), passing);
     }
 
+    /// Whether this leader must still write its salt in that term.
+    fn lacks_salt(&self, state: &State, term: u64) -> bool {
+        // A failover keeps the salt. The old leader may have fired a timer that is still due here, and
+        // that timer must draw the same values again. But after `force-solo`, the others may live on.
+        let has_other_voters = state.view.voters().count() > 1;
+        let keeps_salt = self.has_followed && has_other_voters && state.salt.is_some();
+        state.has_salts() && self.salted_term != Some(term) && !keeps_salt
+    }
+
     /// Proposes the queue as few entries.
     fn propose_entries(
         &mut self,
@@ -143,14 +153,9 @@ impl Requests {
         } else {
             self.queue.len()
         };
-        // A failover keeps the salt. The old leader may have fired a timer that is still due here, and
-        // that timer must draw the same values again. But after `force-solo`, the others may live on.
-        let has_other_voters = state.view.voters().count() > 1;
-        let keeps_salt = self.has_followed && has_other_voters && state.salt.is_some();
         // The salt shares an entry with the first other commands, so nothing runs in this term without it.
         let term = parts.consensus.term();
-        let needs_salt =
-            self.salted_term != Some(term) && state.has_salts() && !keeps_salt && most > 0;
+        let needs_salt = most > 0 && self.lacks_salt(state, term);
         let salt = if needs_salt { Some(Command::Salt(parts.config.salt)) } else { None };
         let mut proposed = 0;
         for (entry, commands) in pack(times, salt.iter().chain(self.queue.iter().take(most))) {
