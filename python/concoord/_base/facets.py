@@ -78,6 +78,10 @@ class Reach(enum.IntEnum):
     WRITE = 2
 
 
+PREFIXES = tuple(f"_{it.name.lower()}:" for it in Reach)
+"""For each `Reach`, how the method name of a call with that reach begins."""
+
+
 class Kind(enum.Enum):
     """The kind of member that a class defines under some name."""
 
@@ -110,7 +114,7 @@ class Facet(NamedTuple):
     @property
     def method(self) -> str:
         """The method name to send for this access to a member, such as `_stored:total`."""
-        return f"_{self.reach.name.lower()}:{self.name}{'()' if self.is_called else ''}"
+        return f"{PREFIXES[self.reach]}{self.name}{'()' if self.is_called else ''}"
 
 
 ALL_STORED = Facet(Reach.STORED, "*", is_called=False)
@@ -131,7 +135,12 @@ def declared(cls: type, name: str) -> Any:
 
     The members of `object` itself are ignored.
     """
-    return next((vars(it)[name] for it in cls.__mro__[:-1] if name in vars(it)), MISSING)
+    # Each use of a proxy comes here. The result is not cached, since a test may patch the class.
+    for base in cls.__mro__[:-1]:
+        members = base.__dict__
+        if name in members:
+            return members[name]
+    return MISSING
 
 
 def kind_of(cls: type, name: str) -> Kind:

@@ -135,8 +135,10 @@ class AwaitedProxy(BaseObjectProxy, Generic[T_co]):
             is_operator = name in _BY_NAME and has_operator(cls, name)
             if name.startswith("_") and not is_operator:
                 return object.__getattribute__(self, name)
-            if is_operator or forwarding.is_method(cls, name):
+            if is_operator:
                 return functools.partial(_call, self, forwarding.method_for(cls, name))
+            if (method := forwarding.public_method(cls, name)) is not None:
+                return functools.partial(_call, self, method)
             if open_block() is not None:
                 return _read(self, name, forwarding.reads_of(cls, name)[0])
             return Attribute(self, name)

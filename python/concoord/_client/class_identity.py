@@ -78,8 +78,8 @@ def connected_client(bootstrap: str, timeout_seconds: float, proxy: Any, name: s
 
 def settle(proxy: Any) -> None:
     """Switch a blocking proxy to the name by which the cluster knows its class. This may block."""
-    client = hosted(proxy._client)  # noqa: SLF001 - private to users, not to this package
-    if client is not proxy._client:  # noqa: SLF001 - private to users, not to this package
+    before = proxy._client  # noqa: SLF001 - private to users, not to this package
+    if before.class_name in _exported and (client := hosted(before)) is not before:
         proxy._use(client)  # noqa: SLF001 - private to users, not to this package
 
 

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 P = TypeVar("P", bound="BaseObjectProxy")
 
+_WITH_OWN_PROXY = {*READY_MADE, *(it.rpartition(".")[2] for it in BUILTIN_CLASSES)}
+
 
 class BaseObjectProxy(Forwarding):
     """The base class of the blocking proxy and the asyncio proxy. Its methods send no calls."""
@@ -102,12 +104,13 @@ class ObjectProxy(BaseObjectProxy):
     __slots__ = ()
 
     def _use(self, client: Client) -> None:
-        super()._use(client)
-        self._call = tracing.calls_of(client, self._class)
+        object.__setattr__(self, "_client", client)
+        object.__setattr__(self, "_call", tracing.calls_of(client, self._class))
 
     def _concoord_send(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         class_identity.settle(self)
-        args, kwargs = sendable(args, kwargs)
+        if args or kwargs:
+            args, kwargs = sendable(args, kwargs)
         try:
             return self._call(method, *args, **kwargs)
         except NoSuchMethodError as error:
@@ -123,7 +126,8 @@ class ObjectProxy(BaseObjectProxy):
 
 def get(session: Any, cls: Any, name: Any, arguments: dict[str, Any]) -> Any:
     """Create the proxy that `Session.get` returns."""
-    cls = typing.get_origin(cls) or cls
+    if type(cls) is not type:
+        cls = typing.get_origin(cls) or cls
     if name is forwarding.NOT_GIVEN:
         name = arguments.pop("name", "")
     if usual := usual_proxy(cls, hooks.proxy_class):
@@ -141,8 +145,7 @@ def usual_proxy(cls: Any, proxy_class: Callable[[str], Any]) -> Any:
     """
     check_type("cls", cls, type, "a class")
     is_own = cls.__module__.startswith(("concoord.object.", "concoord.proxy", "concoord.aio"))
-    built_in = (it.rpartition(".")[2] for it in BUILTIN_CLASSES)
-    if is_own and cls.__name__ in {*READY_MADE, *built_in}:
+    if is_own and cls.__name__ in _WITH_OWN_PROXY:
         return proxy_class(cls.__name__)
     # `cls` may be a proxy class already, made by `proxy_for` or `concoord object`.
     return cls if hasattr(cls, "_open_client") else None

@@ -23,6 +23,7 @@ from concoord._base.facets import (
     BINARY,
     IN_PLACE,
     OPERATORS,
+    PREFIXES,
     BeyondReachError,
     Facet,
     Kind,
@@ -83,11 +84,13 @@ class Forwarding:
 
 def name_text(name: Any) -> Any:
     """Convert an integer or a UUID that names an object to text. Leave other values as they are."""
+    if type(name) is str:
+        return name
     if isinstance(name, int) and not isinstance(name, bool):
         return str(int(name))
     if isinstance(name, uuid.UUID):
         return str(name)
-    if type(name) is not str and rules.current.has_numpy_keys and arrays.is_integer(name):
+    if rules.current.has_numpy_keys and arrays.is_integer(name):
         return str(int(name))
     return name
 
@@ -109,11 +112,17 @@ def with_usual_signature(get: F) -> F:
     return get
 
 
-def is_method(cls: type, name: str) -> bool:
-    """Return whether a name is a method of a class. Raise `AttributeError` for a private name."""
+def public_method(cls: type, name: str) -> str | None:
+    """Return the name under which a method is called, or `None` if `name` is no method.
+
+    Raise `AttributeError` for a private name.
+    """
     if name.startswith("_"):
         raise AttributeError(f"{cls.__name__} has no public method '{name}'")
-    return kind_of(cls, name) in (Kind.ORDINARY, Kind.METHOD)
+    kind = kind_of(cls, name)
+    if kind is Kind.ORDINARY:
+        return name
+    return method_for(cls, name) if kind is Kind.METHOD else None
 
 
 def method_for(cls: type, name: str) -> str:
@@ -141,7 +150,7 @@ def reads_of(cls: type, name: str) -> list[str]:
             least = Reach.WRITE
         elif kind is Kind.CONSTANT:
             least = Reach.READ
-    return [Facet(it, name, is_called=False).method for it in Reach if it >= least]
+    return [prefix + name for prefix in PREFIXES[least:]]
 
 
 def received(proxy: Any, result: Any) -> Any:
@@ -157,11 +166,10 @@ def received_attribute(proxy: Any, name: str, call_of: Callable[..., Any], value
     """
     if value is Mark.METHOD:
         return functools.partial(call_of, proxy, name)
-    stored = functools.partial(call_of, proxy, Facet(Reach.WRITE, name, is_called=True).method)
-    if value is Mark.CALLABLE:
-        return stored
-    if type(value) is tuple and value and value[0] is Mark.CALLABLE:
-        return frozen_callable(value[1], stored)
+    is_view = type(value) is tuple and value and value[0] is Mark.CALLABLE
+    if is_view or value is Mark.CALLABLE:
+        stored = functools.partial(call_of, proxy, Facet(Reach.WRITE, name, is_called=True).method)
+        return frozen_callable(value[1], stored) if is_view else stored
     return proxy if value is Mark.ITSELF else frozen(value)
 
 
@@ -183,8 +191,8 @@ def call(proxy: Forwarding, method: str, /, *args: Any, **kwargs: Any) -> Any:
 def attribute(proxy: Forwarding, name: str) -> Any:
     """Return a method of the object, or a copy of its attribute."""
     cls = proxy._concoord_class  # noqa: SLF001 - of this module
-    if is_method(cls, name):
-        return functools.partial(call, proxy, method_for(cls, name))
+    if (method := public_method(cls, name)) is not None:
+        return functools.partial(call, proxy, method)
     proxy._concoord_need_result(f"the attribute '{name}'")  # noqa: SLF001 - of this module
     *attempts, last = reads_of(cls, name)
     convert = functools.partial(received_attribute, proxy, name, call)

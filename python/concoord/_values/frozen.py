@@ -102,6 +102,8 @@ def frozen(value: Any) -> Any:
     """
     # This makes a worker call `begin_call` before its next call.
     signs.add("the copy of an attribute")
+    if type(value) in _SCALARS:
+        return value
     seen = _Seen()
     result = _frozen(value, seen)
     # A long chain of instances would exceed the recursion limit, so a loop visits the instances.

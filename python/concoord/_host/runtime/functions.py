@@ -261,7 +261,7 @@ class Reference(InProcess):
     def __getattr__(self, method: str) -> Any:
         """Return a method, or a copy of an attribute."""
         if rules.current.has_facets and not method.startswith("_"):
-            if not forwarding.is_method(self._concoord_class, method):
+            if forwarding.public_method(self._concoord_class, method) is None:
                 self._concoord_check(method)
             return forwarding.attribute(self, method)
         if method.startswith("_") or not callable(getattr(self._concoord_class, method, None)):
