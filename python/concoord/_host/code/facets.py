@@ -8,8 +8,12 @@ types.
 
 from __future__ import annotations
 
+import datetime
+import decimal
 import functools
 import inspect
+import types
+import uuid
 from collections.abc import Sized
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -45,6 +49,12 @@ if TYPE_CHECKING:
 INDEXES_MAX = 100_000
 """A loop by index fails after this many items, unless `len` of the object promises more."""
 
+_DATA_TYPES = frozenset({
+    str, int, float, bytes, bool, type(None), list, tuple, dict, set, frozenset, datetime.datetime,
+    datetime.date, datetime.time, datetime.timedelta, decimal.Decimal, uuid.UUID,
+})  # fmt: skip
+"""A value of exactly one of these types is no function, no iterator and no view."""
+
 
 class Runnable(NamedTuple):
     """What the driver needs to call an attribute, property or operator of an object."""
@@ -64,6 +74,11 @@ class Facets:
         self._internal = MarkedCode(INTERNAL, cls)
         self._unrecorded = MarkedCode(UNRECORDED, cls)
         self._atomic_generators: dict[str, Any] = {}
+        # A subclass may override a marked method with a value such as `None`. That value then
+        # counts as marked, so a read of it needs all checks.
+        marked = self._internal.member_types() | self._unrecorded.member_types()
+        self._data_types = _DATA_TYPES - marked
+        self._has_usual_dict = type(declared(cls, "__dict__")) is types.GetSetDescriptorType
 
     def find(self, facet: Facet) -> Runnable | None:
         """Return how to run a call of an attribute or operator, or `None` to refuse the call.
@@ -172,6 +187,8 @@ class Facets:
     def _read(self, instance: Any, facet: Facet) -> Any:
         if facet == ALL_STORED and rules.current.has_field_searches:
             return stored_fields.all_fields(instance)
+        if (value := self._plain_data(instance, facet.name)) is not MISSING:
+            return value
         if facet.reach < self._reach_to_read(instance, facet.name):
             raise BeyondReachError(f"{self._cls.__name__}.{facet.name} is no stored attribute")
         value = self._attribute(instance, facet)
@@ -182,6 +199,24 @@ class Facets:
         if iterators.is_view(value, instance):
             return Mark.CALLABLE, iterators.contents(value)
         return Mark.METHOD if kind_of(self._cls, facet.name) is Kind.ORDINARY else Mark.CALLABLE
+
+    def _plain_data(self, instance: Any, name: str) -> Any:
+        """Return a stored attribute that every call may read as it is, or else `MISSING`.
+
+        This is a short path for most reads: the value is data, and no code of the class takes part.
+        """
+        cls: Any = self._cls
+        if cls.__getattribute__ is not object.__getattribute__ or type(instance) is not cls:
+            return MISSING
+        # Look at the class for each read, because a test may patch it.
+        member = declared(cls, name)
+        if type(member) is types.MemberDescriptorType:
+            value = self._stored(instance, name, Kind.SLOT)
+        elif self._has_usual_dict and (member is MISSING or type(member) in _DATA_TYPES):
+            value = instance.__dict__.get(name, MISSING)
+        else:
+            return MISSING
+        return value if type(value) in self._data_types and value is not instance else MISSING
 
     def _reach_to_read(self, instance: Any, name: str) -> Reach:
         cls = self._cls

@@ -13,8 +13,6 @@ from concoord._host.runtime.atomic_classes import is_atomic_class
 from concoord._host.runtime.functions import without_atomic
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from concoord._base.inherited_mark import InheritedMark
 
 _WRAPPERS: dict[type, str] = {
@@ -29,6 +27,8 @@ _WRAPPERS: dict[type, str] = {
     type(functools.cache(len)): "__wrapped__",
 }
 """The types of wrappers that just forward a call, each with the attribute that holds its target."""
+
+_WRAPPER_TYPES = tuple(_WRAPPERS)
 
 
 class MarkedCode:
@@ -45,24 +45,25 @@ class MarkedCode:
             functions = [it for it in self._methods if type(it) is types.FunctionType]
             self._methods += map(without_atomic, functions)
 
+    def member_types(self) -> set[type]:
+        """Return the types of the marked members, which need not all be functions."""
+        return set(map(type, self._methods))
+
     def is_behind(self, value: Any) -> bool:
         """Return whether a value is a marked method, or a wrapper around a marked method.
 
         The check never calls the value.
         """
-        return any(self._is_marked(it) for it in _layers(value))
+        if self._is_marked(value):
+            return True
+        if not issubclass(type(value), _WRAPPER_TYPES):
+            return False
+        targets = (it for cls, it in _WRAPPERS.items() if issubclass(type(value), cls))
+        return any(self.is_behind(getattr(value, it)) for it in targets)
 
     def _is_marked(self, layer: Any) -> bool:
-        if any(layer is it for it in self._methods):
+        if self._methods and any(layer is it for it in self._methods):
             return True
         if type(layer) is types.MethodType and type(layer.__func__) is types.FunctionType:
             return layer.__name__ in self._mark.methods_of(type(layer.__self__))
         return type(layer) is types.FunctionType and hasattr(layer, self._mark.attribute)
-
-
-def _layers(value: Any) -> Iterator[Any]:
-    """Yield a value, then the callable that it wraps, and so on down to the innermost callable."""
-    yield value
-    for cls, attribute in _WRAPPERS.items():
-        if issubclass(type(value), cls):
-            yield from _layers(getattr(value, attribute))
