@@ -6,6 +6,7 @@ It is read from the class itself, or received from a replica.
 from __future__ import annotations
 
 import ast
+import functools
 import inspect
 import sys
 from inspect import Parameter as Kind
@@ -212,7 +213,13 @@ def main_module() -> str:
     main = _main_script()
     if main.__spec__ is not None:
         return main.__spec__.name
-    return Path(getattr(main, "__file__", None) or "__main__").stem
+    return _stem(getattr(main, "__file__", None) or "__main__")
+
+
+@functools.lru_cache(maxsize=1)
+def _stem(file: str) -> str:
+    # Each received instance asks for the main module, and `Path` is slow.
+    return Path(file).stem
 
 
 def _main_script() -> ModuleType:

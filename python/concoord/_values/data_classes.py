@@ -47,7 +47,8 @@ def attributes(cls: Any) -> list[Attribute]:
 def take_apart(value: Any) -> Parts:
     """Return the fields by which an instance compares, and all other attributes."""
     cls: Any = type(value)
-    fields, is_ordered = _description(cls)
+    fields = _compared(cls)
+    is_ordered = _is_ordered(cls)
     compared: list[tuple[str, Any]] = []
     others: list[tuple[str, Any]] = []
     for name, is_compared in fields.items():
@@ -58,16 +59,20 @@ def take_apart(value: Any) -> Parts:
 
 
 @functools.lru_cache(maxsize=1024)
-def _description(cls: type) -> tuple[dict[str, bool], bool]:
-    """Return for each field whether it is compared, and whether instances are ordered."""
-    fields = {field.name: field.compare for field in dataclasses.fields(cls)}
-    return fields, inspect.getattr_static(cls, "__dataclass_params__").order
+def _compared(cls: type) -> dict[str, bool]:
+    """Return for each field whether instances compare by it."""
+    return {field.name: field.compare for field in dataclasses.fields(cls)}
+
+
+@functools.lru_cache(maxsize=1024)
+def _is_ordered(cls: type) -> Any:
+    return inspect.getattr_static(cls, "__dataclass_params__").order
 
 
 def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:
     """Create an instance, or return `None` if the class lacks a field."""
-    own = {field.name for field in dataclasses.fields(cls)}
-    if not fields.keys() <= own:
+    own = _compared(cls)
+    if not fields.keys() <= own.keys():
         return None
     try:
         instance = object.__new__(cls)

@@ -60,5 +60,7 @@ def attributes(cls: type) -> list[tuple[str, Any]]:
 
 def sent_in(value: object) -> list[Name]:
     """Return the valid names in a received `ATTRIBUTE`. A client may have sent any value in it."""
-    pairs = value[:SENT_MAX] if isinstance(value, list) else []
+    if not isinstance(value, list):
+        return []
+    pairs = value[:SENT_MAX]
     return [Name(*it) for it in pairs if type(it) is list and [*map(type, it)] == [str, str]]

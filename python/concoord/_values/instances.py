@@ -215,7 +215,7 @@ def _instance_or_stand_in(
     module = origin.module
     name = origin.name
     sent_names = []
-    if rules.current.revives_stand_ins:
+    if further and rules.current.revives_stand_ins:
         sent_names = former_names.sent_in(further.pop(former_names.ATTRIBUTE, None))
         further.pop(DEFAULTS, None)
     cls = field_types.standard_class(module, name) or find_by_any(module, name, sent_names)

@@ -7,7 +7,7 @@ import sys
 import types
 from typing import Any
 
-from concoord._base import rules
+from concoord._base import facets, rules
 from concoord._values import changed_models, checks, dropped_values, generics
 from concoord._values.adapter import (
     BUILT,
@@ -123,7 +123,9 @@ def _fields(model: Any) -> Values:
 
 def _empty(cls: Any) -> Any:
     # A table of SQLModel needs the state that its `__init__` adds, and validates nothing there.
-    return cls() if hasattr(cls, "_sa_class_manager") else object.__new__(cls)
+    # `hasattr` would run slow code of pydantic's metaclass for all other models.
+    is_table = facets.declared(cls, "_sa_class_manager") is not facets.MISSING
+    return cls() if is_table else object.__new__(cls)
 
 
 def _default(field: Any, values: Values) -> Any:
