@@ -320,6 +320,7 @@ def _source(annotation: Any) -> str:
     return _annotation(source)
 
 
+@functools.lru_cache(maxsize=256)
 def _annotation(source: str) -> str:
     """Return the source of an annotation if it only names types, or an empty string."""
     if not source or len(source) > SOURCE_CHARS_MAX:

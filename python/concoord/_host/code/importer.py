@@ -20,6 +20,7 @@ import os
 import sys
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from pathlib import Path
+from types import CodeType
 from typing import TYPE_CHECKING, Any
 
 from concoord._concoord import SOURCE_BYTES_MAX
@@ -28,7 +29,6 @@ from concoord._host.code.load import LoadError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
-    from types import CodeType
 
 INSTALL_FOLDERS = ("site-packages", "dist-packages")
 
@@ -200,7 +200,7 @@ class Importer:
 
 
 class _Loader(SourceFileLoader):
-    """Loads a module from its text, without `__pycache__`."""
+    """Loads a module from its text. It does not use the `__pycache__` of a user's files."""
 
     def __init__(self, name: str, file: str, text: bytes, origin: str) -> None:
         super().__init__(name, file)
@@ -218,7 +218,35 @@ class _Loader(SourceFileLoader):
         # Tracebacks use this cache. Without a modification time, it never checks the disk.
         lines = [f"{line}\n" for line in importlib.util.decode_source(self._text).split("\n")]
         linecache.cache[self.path] = (len(self._text), None, lines, self.path)
-        return compile(self._text, self.path, "exec", dont_inherit=True)
+        cached = self._code_of_this_release()
+        return cached or compile(self._text, self.path, "exec", dont_inherit=True)
+
+    def _code_of_this_release(self) -> CodeType | None:
+        """Return the bytecode of a ready-made module, if this release has the same text.
+
+        Each folder hosts these modules, and compiling them would slow each start. Their installed
+        bytecode is as reliable as that of all other modules of ConCoord.
+
+        A user's files are always compiled. Python misses an edit that keeps a file's size and
+        second of modification. And a constant set may have another order in cached bytecode, so
+        replicas could differ. The ready-made modules have no such set.
+        """
+        if not self.name.startswith("concoord.object.") or self._origin == self.path:
+            return None
+        installed = SourceFileLoader(self.name, self._origin)
+        try:
+            if installed.get_data(self._origin) != self._text:
+                return None
+            code = installed.get_code(self.name)
+        except OSError:
+            return None
+        return code and _with_file_name(code, self.path)
+
+
+def _with_file_name(code: CodeType, file: str) -> CodeType:
+    """Change the file name in a module's bytecode, so that tracebacks are equal on all hosts."""
+    constants = (_with_file_name(it, file) if type(it) is CodeType else it for it in code.co_consts)
+    return code.replace(co_filename=file, co_consts=tuple(constants))
 
 
 def _files_of(name: str) -> tuple[str, str]:
