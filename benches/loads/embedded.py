@@ -7,6 +7,9 @@ Each figure is the processor time of all processes for one order, as the median 
 rounds. For a folder, it includes the checkpoint that follows the writes. The revenue by month is
 compared with `concoord export` of the class and the same query on its file, and all other work with
 the ORM. The load fails if a ratio exceeds its limit, or if a system has a wrong result.
+
+One read and one write each have a transaction of their own. The two rows for a program give the
+time of a whole new process, with all that it starts, on a database with one order.
 """
 
 import collections
@@ -16,7 +19,9 @@ import functools
 import importlib.util
 import math
 import os
+import shutil
 import sqlite3
+import subprocess
 import sys
 import tempfile
 import time
@@ -28,6 +33,7 @@ from typing import Any, NamedTuple
 from runner import builds, servers
 from runner.rounds import Figures, alternate, medians
 from runner.tables import Rows
+from support.paths import ROOT
 from support.processes import cpu_seconds
 
 CUSTOMERS = 5000
@@ -38,8 +44,29 @@ PACKAGES = "duckdb", "sqlalchemy"
 SETTLING_SECONDS = 4
 """The time from the last write until a folder is idle. It includes a checkpoint."""
 
+LONE_CALLS = 5000
+"""How many orders are read, and written, one by one."""
+
 EXPORT = "export"
 """The name of the figure for the revenue by `concoord export`."""
+
+TIMED_PROGRAM = """
+import ctypes, os, resource, subprocess, sys
+PR_SET_CHILD_SUBREAPER = 36
+ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+subprocess.run([sys.executable, "program.py"], check=True)
+try:
+    while True:
+        os.wait()
+except ChildProcessError:
+    used = resource.getrusage(resource.RUSAGE_CHILDREN)
+    print(used.ru_utime + used.ru_stime)
+"""
+"""Runs `program.py`, and prints the processor time of all its processes.
+
+The replica of a folder detaches from its program. As a subreaper, this process adopts it, and so
+gets its time, too.
+"""
 
 Revenue = dict[str, int]
 """The sum of the cents for each month, such as `2026-01`."""
@@ -60,8 +87,12 @@ WORKS = {
     "search": Work("rows of a search with three fields", "ORM", 3, 1),
     "revenue": Work("revenue by month", EXPORT, 1.5, 0.5),
     "edit": Work("editing all", "ORM", 3, 1.5),
+    "read": Work("one read of an attribute", "ORM", 1, 0.5),
+    "write": Work("one write", "ORM", 0.7, 0.4),
+    "start": Work("a program that opens and writes once", "ORM", 1, 0.6),
+    "edited-start": Work("the same after an edit of a method", "ORM", 3, 1.5),
 }
-"""Each system has a method for each work. They run in this order."""
+"""The works run in this order."""
 
 
 class NewOrder(NamedTuple):
@@ -94,7 +125,11 @@ def run(options: Namespace) -> Rows:
             tempfile.TemporaryDirectory(prefix="bench-", dir=options.folder) as folder,
             contextlib.closing(system(Path(folder), build.program)) as opened,
         ):
-            return _measure(opened, works, orders)
+            figures = _measure(opened, works, orders)
+        if "start" in works or "edited-start" in works:
+            with tempfile.TemporaryDirectory(prefix="bench-", dir=options.folder) as folder:
+                figures |= _measure_starts(system, Path(folder))
+        return figures
 
     (rounds,) = alternate(measure, [_Folder, _Sqlite, _Orm], [None], options.rounds).values()
     figures = {name: medians(each) for name, each in rounds.items()}
@@ -105,7 +140,7 @@ def run(options: Namespace) -> Rows:
         rival = own[EXPORT] if work.rival == EXPORT else figures[work.rival][name]
         ratio = own[name] / rival if rival else math.inf
         yield {
-            "µs per order": work.title,
+            "µs per order or program": work.title,
             **{system: it[name] for system, it in figures.items()},
             EXPORT: rival if work.rival == EXPORT else "",
             "ratio": ratio,
@@ -155,7 +190,48 @@ def _measure(system: "System", works: list[str], orders: list[NewOrder]) -> Figu
             figures[EXPORT] = timed(EXPORT, system.revenue_by_export, revenue)
     if "edit" in works:
         figures["edit"] = timed("edit", system.edit, len(orders))
+    return figures | _measure_lone_calls(system, works, orders[:LONE_CALLS])
+
+
+def _measure_lone_calls(system: "System", works: list[str], orders: list[NewOrder]) -> Figures:
+    """Read and write each order by itself, and return the processor time for one call."""
+
+    def check(added: int) -> None:
+        if any(system.read(it.number) != it.cents + added for it in orders):
+            sys.exit(f"{system.name} has read a wrong value")
+
+    figures = {}
+    if "read" in works:
+        # The first round fills the caches.
+        check(0)
+        before = system.used_seconds()
+        check(0)
+        figures["read"] = (system.used_seconds() - before) / len(orders) * 1e6
+    if "write" in works:
+        before = system.used_seconds()
+        for order in orders:
+            system.write(order.number)
+        system.settle()
+        figures["write"] = (system.used_seconds() - before) / len(orders) * 1e6
+        check(1)
     return figures
+
+
+def _measure_starts(system: type["System"], folder: Path) -> Figures:
+    """Return the processor time of a program that writes once, before and after an edit."""
+    (folder / "program.py").write_text(system.program)
+    modules = [shutil.copy(it, folder) for it in ROOT.glob("benches/programs/orders*.py")]
+
+    def microseconds() -> float:
+        command = sys.executable, "-c", TIMED_PROGRAM
+        return float(subprocess.check_output(command, cwd=folder)) * 1e6
+
+    # The first run creates the database.
+    microseconds()
+    unchanged = microseconds()
+    for module in map(Path, modules):
+        module.write_text(module.read_text().replace("+= cents", "+= int(cents)"))
+    return {"start": unchanged, "edited-start": microseconds()}
 
 
 def _total(rows: Iterator[tuple[str, int, datetime.datetime]]) -> int:
@@ -167,6 +243,8 @@ class System:
     """A database in a folder of its own."""
 
     name: str
+    program: str
+    """A script that opens the database, creates an order if it has none, and writes once."""
 
     def load(self, orders: list[NewOrder]) -> None:
         """Store the orders with the status "open"."""
@@ -182,6 +260,14 @@ class System:
 
     def edit(self) -> None:
         """Give each order the status "paid", one by one."""
+        raise NotImplementedError
+
+    def read(self, number: int) -> int:
+        """Return the cents of one order."""
+        raise NotImplementedError
+
+    def write(self, number: int) -> None:
+        """Add a cent to one order, and wait until that is durable."""
         raise NotImplementedError
 
     def count(self, status: str) -> int:
@@ -205,6 +291,14 @@ class _Folder(System):
     """`concoord.open` on a folder."""
 
     name = "ConCoord"
+    program = """
+import datetime, os, concoord, orders
+is_new = not os.path.exists("data")
+with concoord.open("./data", orders.Order) as db:
+    if is_new:
+        concoord.create(db.get(orders.Order, 1), "ada", 100, datetime.datetime.now())
+    db.get(orders.Order, 1).add(1)
+"""
 
     def __init__(self, folder: Path, program: Path) -> None:
         import duckdb
@@ -263,6 +357,12 @@ class _Folder(System):
             for name in self._db.objects(self._order):
                 concoord.edit(self._db.get(self._order, name), {"status": "paid"})
 
+    def read(self, number: int) -> int:
+        return self._db.get(self._order, number).cents
+
+    def write(self, number: int) -> None:
+        self._db.get(self._order, number).add(1)
+
     def count(self, status: str) -> int:
         return self._db.count(self._order.by_status, status)
 
@@ -280,6 +380,19 @@ class _Sqlite(System):
     """Python's `sqlite3`, with tuples in place of objects."""
 
     name = "sqlite3"
+    program = f"""
+import os, sqlite3
+is_new = not os.path.exists("orders.db")
+db = sqlite3.connect("orders.db")
+for pragma in {PRAGMAS}:
+    db.execute(pragma)
+with db:
+    if is_new:
+        db.execute("CREATE TABLE orders (id INTEGER PRIMARY KEY, cents)")
+        db.execute("INSERT INTO orders VALUES (1, 100)")
+    db.execute("UPDATE orders SET cents = cents + 1 WHERE id = 1")
+db.close()
+"""  # noqa: S608 - our own texts
 
     def __init__(self, folder: Path, _program: Path) -> None:
         self._db = sqlite3.connect(folder / "orders.db")
@@ -310,6 +423,13 @@ class _Sqlite(System):
             numbers = self._db.execute("SELECT id FROM orders").fetchall()
             self._db.executemany("UPDATE orders SET status = 'paid' WHERE id = ?", numbers)
 
+    def read(self, number: int) -> int:
+        return self._db.execute("SELECT cents FROM orders WHERE id = ?", [number]).fetchone()[0]
+
+    def write(self, number: int) -> None:
+        with self._db:
+            self._db.execute("UPDATE orders SET cents = cents + 1 WHERE id = ?", [number])
+
     def count(self, status: str) -> int:
         query = "SELECT count(*) FROM orders WHERE status = ?"
         return self._db.execute(query, [status]).fetchone()[0]
@@ -322,6 +442,20 @@ class _Orm(System):
     """SQLAlchemy's ORM on SQLite. All work but the revenue goes through objects."""
 
     name = "ORM"
+    program = f"""
+import datetime, os, sqlalchemy, sqlalchemy.orm
+from orders_orm import Order
+is_new = not os.path.exists("orders.db")
+engine = sqlalchemy.create_engine("sqlite:///orders.db")
+sqlalchemy.event.listen(engine, "connect", lambda db, _: [db.execute(it) for it in {PRAGMAS}])
+with sqlalchemy.orm.sessionmaker(engine).begin() as session:
+    if is_new:
+        Order.metadata.create_all(engine)
+        session.add(Order(id=1, customer="ada", cents=100, created=datetime.datetime.now()))
+        session.flush()
+    session.get(Order, 1).add(1)
+engine.dispose()
+"""
 
     def __init__(self, folder: Path, _program: Path) -> None:
         import sqlalchemy
@@ -359,6 +493,14 @@ class _Orm(System):
         with self._transaction() as session:
             for order in session.query(self._order):
                 order.status = "paid"
+
+    def read(self, number: int) -> int:
+        with self._transaction() as session:
+            return session.get(self._order, number).cents
+
+    def write(self, number: int) -> None:
+        with self._transaction() as session:
+            session.get(self._order, number).add(1)
 
     def count(self, status: str) -> int:
         with self._transaction() as session:

@@ -17,3 +17,7 @@ class Order:
         self.cents = cents
         self.created = created
         self.status = "open"
+
+    def add(self, cents: int) -> None:
+        """Raise the price."""
+        self.cents += cents

@@ -21,3 +21,7 @@ class Order(Base):
     cents: Mapped[int]
     created: Mapped[datetime.datetime]
     status: Mapped[str] = mapped_column(default="open")
+
+    def add(self, cents: int) -> None:
+        """Raise the price."""
+        self.cents += cents

@@ -23,7 +23,7 @@ LOADS = {
     "compare": (f"{BRIEF} --clients 1 4 --round-trips 1 --objects 10 20 --output .", "| 20 |"),
     "containment": ("--scenes crash 2x --seconds 20", "| 2x |"),
     "costs": (f"HEAD --base-concoord {PROGRAM} --rounds 1 --seconds 1 --shrink 100", "| pages |"),
-    "embedded": ("--orders 200 --rounds 1 --no-limits", "| editing all |"),
+    "embedded": ("--orders 200 --rounds 1 --no-limits", "| one write |"),
     "etcd": (BRIEF, "All clients use gRPC"),
     "events": (f"{BRIEF} --readers 40 --rates 0 --old-program {PROGRAM}", "| watches, old |"),
     "export": ("--accounts 10 20", "| 20 |"),
