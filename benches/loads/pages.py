@@ -1,4 +1,4 @@
-"""Processor time for the list pages of a blog, beside PostgreSQL; 6 minutes.
+"""Processor time for the list pages of a blog, beside PostgreSQL; 7 minutes.
 
 There are 1,000 authors and 20,000 articles with three tags each. A page shows 20 summaries and the
 total number of matches, for which one client makes two requests. One durable replica with its
@@ -6,18 +6,23 @@ worker is compared with one PostgreSQL server, which has prepared statements, a 
 an index for each sort order. Both have their default caches, and must return equal pages. Nothing
 is written meanwhile. The systems take turns, and each figure is the median of the rounds.
 
+The part `joins` reads pages whose rows need several objects: 20 summaries, each with its author's
+profile, its number of favorites and two flags for the viewer, and 200 comments with their authors.
+Each row is a pydantic model. PostgreSQL answers one prepared query with joins.
+
 The part `growth` reads pages by cursor and without totals, and compares the time with the time
 among ten times as many articles. The part `cascade` removes an author with 100,000 articles from
 three durable replicas, while a client reads and writes without a pause.
 """
 
 import contextlib
+import functools
 import importlib.util
 import random
 import sys
 import time
 from argparse import Namespace
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from statistics import median
 from typing import Any, NamedTuple
 
@@ -57,6 +62,33 @@ FROM (SELECT id, created FROM {rows} ORDER BY created DESC OFFSET {offset} LIMIT
 JOIN articles USING (id) ORDER BY page.created DESC
 """
 """The query for a page. The subquery lets PostgreSQL skip rows by reading only the index."""
+
+JOINED_SCHEMA = """
+CREATE TABLE users (username text PRIMARY KEY, bio text NOT NULL, image text NOT NULL);
+CREATE TABLE follows (username text, author text, PRIMARY KEY (username, author));
+CREATE TABLE favorites (article integer, username text, PRIMARY KEY (article, username));
+CREATE TABLE comments (id integer PRIMARY KEY, article integer NOT NULL, author text NOT NULL,
+    created timestamptz NOT NULL, body text NOT NULL);
+CREATE INDEX ON comments (article, created)
+"""
+
+JOINED_SUMMARIES = """
+SELECT title, description, created, tags,
+    (SELECT count(*) FROM favorites WHERE article = id),
+    EXISTS (SELECT FROM favorites WHERE article = id AND username = %(viewer)s),
+    users.username, bio, image, follows.author IS NOT NULL
+FROM (SELECT * FROM articles ORDER BY created DESC OFFSET %(number)s * 20 LIMIT 20) page
+JOIN users ON users.username = page.author
+LEFT JOIN follows ON follows.username = %(viewer)s AND follows.author = page.author
+ORDER BY created DESC
+"""
+
+JOINED_COMMENTS = """
+SELECT id, created, body, users.username, bio, image, follows.author IS NOT NULL
+FROM comments JOIN users ON users.username = comments.author
+LEFT JOIN follows ON follows.username = %(viewer)s AND follows.author = comments.author
+WHERE article = %(number)s ORDER BY created
+"""
 
 
 class Page(NamedTuple):
@@ -171,6 +203,85 @@ class PostgreSQL:
         return summaries, total
 
 
+class JoinedObjects:
+    """The ConCoord side of the part `joins`."""
+
+    name = "ConCoord"
+
+    def __init__(self, db: Any, pids: list[int], count: int) -> None:
+        """Create the users, and `count` posts."""
+        from blogging import AUTHORS
+        from joined import Loader
+
+        self._db = db
+        self.pids = pids
+        for start in range(0, AUTHORS, LOADED):
+            db.get(Loader).load_users(start, min(start + LOADED, AUTHORS))
+        for start in range(0, count, LOADED):
+            db.get(Loader).load_posts(start, min(start + LOADED, count))
+
+    def summaries(self, number: int, viewer: str) -> list[tuple[Any, ...]]:
+        """Return the page with this number from the list of the newest posts."""
+        from joined import Post
+
+        place = {"reverse": True, "offset": number * PAGE_ROWS, "limit": PAGE_ROWS}
+        return _flat(self._db.find(Post.by_time, **place, call="summary", args=(viewer,)))
+
+    def comments(self, number: int, viewer: str) -> list[tuple[Any, ...]]:
+        """Return the comments on the post with this number."""
+        from joined import Comment
+
+        return _flat(self._db.find(Comment.by_post, number, call="remark", args=(viewer,)))
+
+
+def _flat(rows: Iterable[Any]) -> list[tuple[Any, ...]]:
+    """Return the fields of each result, followed by those of its author, as a query does."""
+    fields = (list(vars(it.result).values()) for it in rows)
+    return [(*own, *vars(author).values()) for *own, author in fields]
+
+
+class JoinedTables:
+    """The PostgreSQL side of the part `joins`. Its methods match those of `JoinedObjects`."""
+
+    name = "PostgreSQL"
+
+    def __init__(self, connection: Any, pid: int, count: int) -> None:
+        """Create the tables and indexes, with `count` articles."""
+        import joined
+        from blogging import AUTHORS
+
+        self._connection = connection
+        self.pids = [pid]
+        connection.execute(JOINED_SCHEMA)
+        tables = {
+            "users": [joined.user(it) for it in range(AUTHORS)],
+            "follows": [row for it in range(AUTHORS) for row in joined.follows(it)],
+            "favorites": [row for it in range(count) for row in joined.favorites(it)],
+            "comments": [row for it in range(count) for row in joined.comments(it)],
+        }
+        for table, rows in tables.items():
+            with connection.cursor().copy(f"COPY {table} FROM STDIN") as copy:
+                for row in rows:
+                    copy.write_row(row)
+        # This adds the articles, and then analyzes all tables.
+        PostgreSQL(connection, pid, count)
+
+    def summaries(self, number: int, viewer: str) -> list[tuple[Any, ...]]:
+        """Return the page with this number from the list of the newest articles."""
+        return self._rows(JOINED_SUMMARIES, number=number, viewer=viewer)
+
+    def comments(self, number: int, viewer: str) -> list[tuple[Any, ...]]:
+        """Return the comments on the article with this number."""
+        return self._rows(JOINED_COMMENTS, number=number, viewer=viewer)
+
+    def _rows(self, query: str, **values: object) -> list[tuple[Any, ...]]:
+        return self._connection.execute(query, values, prepare=True).fetchall()
+
+
+JOINED_PAGES = {"20 summaries with joins": "summaries", "200 comments with authors": "comments"}
+"""The pages of the part `joins`, and the methods that read them."""
+
+
 def options(add: Callable) -> None:
     add("--python", **PYTHON)
     add("--folder", **FOLDER)
@@ -191,17 +302,41 @@ def run(options: Namespace) -> Rows:
 
 
 @contextlib.contextmanager
-def running(name: str, build: Build, options: Namespace, replicas: int = 1) -> Iterator[ConCoord]:
-    """Run durable replicas that host the blog, for the duration of a `with` block."""
+def session(
+    class_name: str, build: Build, options: Namespace, replicas: int = 1
+) -> Iterator[tuple[Any, list[int]]]:
+    """Run durable replicas of a class. Yield a session, and the process ids of the replicas."""
     import concoord
 
     with (
         servers.replicas(
-            build, "blogging.Loader", DURABLE, count=replicas, disk=options.folder
+            build, class_name, DURABLE, count=replicas, disk=options.folder
         ) as cluster,
         concoord.Session(cluster.bootstrap, timeout=60) as db,
     ):
-        yield ConCoord(name, db, servers.pids(cluster))
+        yield db, servers.pids(cluster)
+
+
+@contextlib.contextmanager
+def running(name: str, build: Build, options: Namespace, replicas: int = 1) -> Iterator[ConCoord]:
+    """Run durable replicas that host the blog, for the duration of a `with` block."""
+    with session("blogging.Loader", build, options, replicas) as (db, pids):
+        yield ConCoord(name, db, pids)
+
+
+@contextlib.contextmanager
+def postgresql(options: Namespace) -> Iterator[tuple[Any, int]]:
+    """Run PostgreSQL. Yield a connection, and the process id of the server."""
+    import psycopg
+
+    settings = *SETTINGS, f"--plan_cache_mode={options.plans}"
+    with (
+        servers.postgresql(options.folder, *settings) as (place, pid),
+        psycopg.connect(
+            host=place.folder, user="bench", dbname="postgres", autocommit=True
+        ) as connection,
+    ):
+        yield connection, pid
 
 
 def cost(pids: list[int], reads: list[Callable[[], object]], seconds: float) -> Figures:
@@ -226,18 +361,7 @@ def compared(name: str, results: dict[str, list[Figures]]) -> dict[str, Any]:
 
 def against_postgresql(build: Build, options: Namespace) -> Rows:
     """Compare the time for each kind of page, including its total, with PostgreSQL's time."""
-    import psycopg
-
-    with (
-        running("ConCoord", build, options) as ours,
-        servers.postgresql(options.folder, *SETTINGS, f"--plan_cache_mode={options.plans}") as (
-            place,
-            pid,
-        ),
-        psycopg.connect(
-            host=place.folder, user="bench", dbname="postgres", autocommit=True
-        ) as connection,
-    ):
+    with running("ConCoord", build, options) as ours, postgresql(options) as (connection, pid):
         ours.load(options.articles)
         theirs = PostgreSQL(connection, pid, options.articles)
 
@@ -250,6 +374,26 @@ def against_postgresql(build: Build, options: Namespace) -> Rows:
                 sys.exit(f"the systems differ in {name}")
         results = alternate(measure, [ours, theirs], NAMES, options.rounds, warm_ups=1)
         yield from (compared(name, results[name]) for name in NAMES)
+
+
+def joins(build: Build, options: Namespace) -> Rows:
+    """Compare the time for pages whose rows need several objects with PostgreSQL's time."""
+    with session("joined.Loader", build, options) as started, postgresql(options) as connected:
+        ours = JoinedObjects(*started, options.articles)
+        theirs = JoinedTables(*connected, options.articles)
+
+        def reads(system: JoinedObjects | JoinedTables, name: str) -> list[Callable[[], object]]:
+            read = getattr(system, JOINED_PAGES[name])
+            return [functools.partial(read, it, f"author{it}") for it in range(VARIANTS)]
+
+        def measure(system: JoinedObjects | JoinedTables, name: str) -> Figures:
+            return cost(system.pids, reads(system, name), options.seconds)
+
+        for name in JOINED_PAGES:
+            if [it() for it in reads(ours, name)] != [it() for it in reads(theirs, name)]:
+                sys.exit(f"the systems differ in {name}")
+        results = alternate(measure, [ours, theirs], JOINED_PAGES, options.rounds, warm_ups=1)
+        yield from (compared(name, results[name]) for name in JOINED_PAGES)
 
 
 def growth(build: Build, options: Namespace) -> Rows:
@@ -304,4 +448,4 @@ def cascade(build: Build, options: Namespace) -> Rows:
         }
 
 
-PARTS = {"pages": against_postgresql, "growth": growth, "cascade": cascade}
+PARTS = {"pages": against_postgresql, "joins": joins, "growth": growth, "cascade": cascade}
