@@ -50,6 +50,33 @@ def hold_next_upgrade(project: Project) -> None:
     project.write("shop.py", HELD + SHOP + TO_CENTS)
 
 
+NOTES_IMPORTS = """
+import pathlib
+with open("imports", "ab") as file:
+    file.write(pathlib.Path("/proc/self/cmdline").read_bytes().replace(b"\\n", b" ") + b"\\n")
+"""
+
+
+def importers_after_edit(project: Project, edited: str) -> list[str]:
+    """Return the command line of each process that imports `shop` when a program opens the edit."""
+    project.write("imports", "")
+    project.write("shop.py", NOTES_IMPORTS + edited)
+    project.python("-c", OPEN)
+    return (project.folder / "imports").read_text().splitlines()
+
+
+def test_edit_starts_few_interpreters(project: Project) -> None:
+    project.write("shop.py", NOTES_IMPORTS + SHOP)
+    project.output(OPEN + "cart.add(1)")
+    # The program, the check, and four workers: for the old code, for collecting the files, for the
+    # rehearsal and for the new code.
+    assert len(importers_after_edit(project, EDITED)) == 6
+
+    project.output(OPEN + "db.jobs().start('mail')")
+    importers = importers_after_edit(project, SHOP)
+    assert (len(importers), sum("check_jobs" in it for it in importers)) == (7, 1)
+
+
 def test_unknown_policy_is_refused() -> None:
     for function in concoord.open, concoord.aio.open:
         with pytest.raises(ValueError, match="'alone', 'always' or 'never'"):

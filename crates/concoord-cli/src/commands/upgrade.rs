@@ -320,7 +320,10 @@ fn plan_and_carry_out(
     {
         let mut classes = if options.keep_missing { plan.named } else { new.classes() };
         classes.retain(|class| !new.is_absent(class));
-        check_jobs(options, &python, &classes);
+        // The check also warns of a module in `--tasks` that can't be imported.
+        if !options.tasks.is_empty() || may_have_queues(&client) {
+            check_jobs(options, &python, &classes);
+        }
     } else if options.rollback && new.has(new_code::JOBS) {
         note("Note: a rollback does not check the stored jobs.");
     }
@@ -678,6 +681,13 @@ fn perform(
     let taken = started.elapsed();
     let status = progress.of_members().next();
     Ok((taken, status))
+}
+
+/// Returns false only if the cluster says that it has no queue of jobs. Each folder has the class
+/// `Jobs`, but most have no queue.
+fn may_have_queues(client: &Client) -> bool {
+    let Ok(Some(list)) = cluster_classes::list(client, true) else { return true };
+    list.classes.iter().any(|class| class.name == new_code::JOBS && class.objects > 0)
 }
 
 /// Warns of the stored jobs that don't fit the local files.
