@@ -77,6 +77,14 @@ def test_edit_starts_few_interpreters(project: Project) -> None:
     assert (len(importers), sum("check_jobs" in it for it in importers)) == (7, 1)
 
 
+def test_check_imports_no_file_that_the_worker_has_refused(project: Project) -> None:
+    project.output(OPEN)
+    refused = SHOP + "assert b'worker' not in pathlib.Path('/proc/self/cmdline').read_bytes()"
+    importers = importers_after_edit(project, refused)
+    assert len(importers) > 1
+    assert not [it for it in importers if "_tools.check" in it]
+
+
 def test_unknown_policy_is_refused() -> None:
     for function in concoord.open, concoord.aio.open:
         with pytest.raises(ValueError, match="'alone', 'always' or 'never'"):

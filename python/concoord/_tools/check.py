@@ -64,6 +64,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--warnings", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("classes", nargs="+", metavar="module.Class")
     options = parser.parse_args(arguments)
+    if options.warnings and options.classes == ["-"]:
+        # An upgrade starts this process early, and names the classes once a worker has loaded them.
+        options.classes = sys.stdin.buffer.read().decode().splitlines()
     compat = Compat.from_env()
     try:
         # Imports and constructors may print.

@@ -5,6 +5,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use concoord_server::hosting::python_process;
+use tokio::io::AsyncWriteExt;
+use tokio::process::Child;
 use tokio::time::timeout;
 
 use crate::exit::{EXIT_CODES, Exit, Failure};
@@ -50,19 +52,44 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<u8, F
 
 /// Returns the findings in the source of new code, one line for each. A check that fails has none.
 pub(crate) async fn warnings(python: &Path, classes: &[String]) -> Vec<String> {
-    let own = Vec::from_iter(classes.iter().filter(|class| !class.starts_with("concoord.")));
-    if own.is_empty() || std::env::var_os(CHECKED).is_some() {
-        return Vec::new();
-    }
-    let mut command = tokio::process::Command::from(command(python));
-    command.arg("--warnings").args(own).env("PYTHONDONTWRITEBYTECODE", "1");
-    command.stdin(Stdio::null()).kill_on_drop(true);
-    match timeout(WARNINGS_TIMEOUT, command.output()).await {
-        Ok(Ok(output)) if output.status.code() == Some(Exit::Findings as i32) => {
-            String::from_utf8_lossy(&output.stdout).lines().map(Into::into).collect()
+    Checker::start(python, classes).warnings(classes).await
+}
+
+/// An interpreter that starts in the background, and then waits for the names of the classes to
+/// check. Until then, it imports no file of the user. Dropping it ends the interpreter.
+pub(crate) struct Checker(Option<Child>);
+
+impl Checker {
+    /// Starts the interpreter, unless none of the `candidates` needs a check. Call it in a runtime.
+    pub(crate) fn start(python: &Path, candidates: &[String]) -> Self {
+        if of_user(candidates).is_empty() || std::env::var_os(CHECKED).is_some() {
+            return Self(None);
         }
-        Ok(_) | Err(_) => Vec::new(),
+        let mut command = tokio::process::Command::from(command(python));
+        command.args(["--warnings", "-"]).env("PYTHONDONTWRITEBYTECODE", "1");
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        Self(command.kill_on_drop(true).spawn().ok())
     }
+
+    /// Returns the same as [`warnings`], for some of the candidates.
+    pub(crate) async fn warnings(self, classes: &[String]) -> Vec<String> {
+        let Some(mut child) = self.0 else { return Vec::new() };
+        let output = async {
+            child.stdin.take()?.write_all(of_user(classes).join("\n").as_bytes()).await.ok()?;
+            child.wait_with_output().await.ok()
+        };
+        match timeout(WARNINGS_TIMEOUT, output).await {
+            Ok(Some(output)) if output.status.code() == Some(Exit::Findings as i32) => {
+                String::from_utf8_lossy(&output.stdout).lines().map(Into::into).collect()
+            }
+            Ok(_) | Err(_) => Vec::new(),
+        }
+    }
+}
+
+/// Returns the classes that are not ready-made.
+fn of_user(classes: &[String]) -> Vec<&str> {
+    classes.iter().map(String::as_str).filter(|class| !class.starts_with("concoord.")).collect()
 }
 
 /// Returns the command that does the work. It takes the names of the classes.

@@ -76,12 +76,14 @@ pub(super) fn for_plan(
         for command in &mut spec.commands {
             command.extend(former_names::worker_arguments(plan, old));
         }
+        let runtime = runtime()?;
+        let checker = runtime.block_on(async { check::Checker::start(python, classes) });
         let (code, mut findings) = collect(&spec, installed)?;
         // With `--keep-missing`, the local files may lack the classes that are not named.
         let checks_all = installed.is_none_or(|it: &Installed<'_>| !it.keeps_missing);
         let mut checked = if checks_all { classes.to_vec() } else { plan.named.clone() };
         checked.retain(|class| !code.is_absent(class));
-        findings.warnings.extend(runtime()?.block_on(check::warnings(python, &checked)));
+        findings.warnings.extend(runtime.block_on(checker.warnings(&checked)));
         // Another version of `Jobs` converts the stored queues, and no rollback undoes that.
         if old.has(JOBS) && code.has(JOBS) && !plan.named.iter().any(|it| it == JOBS) {
             let others = part_of(&code, |name| !is_one_of(name, JOBS_PARTS))?;
