@@ -6,6 +6,7 @@ import collections
 import dataclasses
 import datetime
 import decimal
+import enum
 import functools
 import pickle
 import random
@@ -14,7 +15,7 @@ import types
 import uuid
 from importlib.machinery import SourceFileLoader
 from pathlib import Path
-from typing import Any
+from typing import Any, Generic, NamedTuple, TypeVar
 from unittest import mock
 
 import pydantic
@@ -25,7 +26,13 @@ import concoord.object
 from concoord._base.facets import MISSING, Facet, Reach
 from concoord._host.code import importer
 from concoord._host.code.facets import Facets
-from concoord._values import data_classes, forwarding, frozen
+from concoord._values import (
+    data_classes,
+    former_names,
+    forwarding,
+    frozen,
+    instances,
+)
 from concoord.testing import LocalObjects
 
 
@@ -190,6 +197,53 @@ def test_instances_are_sent_as_if_their_class_were_examined_each_time(seed, monk
             expected = outcome(sent_and_received, value)
         assert type(expected) is bytes
         assert outcome(sent_and_received, value) == expected
+
+
+T = TypeVar("T")
+
+
+class Box(pydantic.BaseModel, Generic[T]):
+    content: Any = None
+
+
+class Color(enum.Enum):
+    RED = 1
+    BLUE = object()
+
+
+class Pair(NamedTuple):
+    a: Any = None
+    b: Any = None
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_instances_in_one_value_are_sent_as_if_each_were_alone(seed, monkeypatch):
+    draws = random.Random(seed)
+    classes = [*(random_value_class(draws) for _ in range(4)), Line, Box, Box[int], Box[str]]
+    monkeypatch.setattr(former_names, "_classes", {"old.Row": Line, "old.Crate": Box})
+    serialize = instances.serialize
+
+    def random_value(depth: int) -> Any:
+        if depth == 0 or draws.random() < 0.3:
+            return draws.choice(VALUES if draws.random() < 0.1 else [*DATA, *Color, Path("a")])
+        if draws.random() < 0.2:
+            return Pair(random_value(depth - 1), random_value(depth - 1))
+        value = draws.choice(classes)()
+        for name in draws.sample([*NAMES, "content", "further"], 2):
+            outcome(object.__setattr__, value, name, random_value(depth - 1))
+        return value
+
+    results = collections.Counter()
+    for number in range(100):
+        # A class may change between two values.
+        draws.choice(classes[:4]).__qualname__ = f"Changed{number}"
+        values = [random_value(2) for _ in range(10)]
+        with monkeypatch.context() as patch:
+            patch.setattr(instances, "serialize", lambda value, _: serialize(value))
+            expected = outcome(list, values)
+        assert outcome(list, values) == expected
+        results[type(expected)] += 1
+    assert min(results[bytes], results[tuple]) > 5
 
 
 def parts_of(code: types.CodeType) -> list[Any]:

@@ -55,6 +55,9 @@ from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, VALUE_ENUM, Origin, R
 if TYPE_CHECKING:
     from collections.abc import Container, Iterator
 
+    _Examined = tuple[Adapter, bool, str, str, Attributes]
+    """The adapter of a class, whether it is hashable, its module, name and former names."""
+
 _VALIDATING: list[Adapter] = [pydantic_models, attrs_classes, field_types]
 """The adapters that run validators when they build an instance. Release 2.0 lacks them."""
 
@@ -143,17 +146,24 @@ def can_encode_subclass(cls: type) -> bool:
     return is_base or is_lazy or can_encode(cls) or any(map(can_encode_subclass, subclasses))
 
 
-def serialize(value: Any) -> tuple[int, bool, bool, str, str, Attributes, Attributes] | None:
+def serialize(
+    value: Any, examined: dict[type, _Examined] | None = None
+) -> tuple[int, bool, bool, str, str, Attributes, Attributes] | None:
     """Return the parts of a dataclass, model, named tuple or enum member, and otherwise `None`.
 
     The parts are: kind, hashable, ordered, module, class name, compared attributes, other
-    attributes.
+    attributes. The encoder passes the same dict `examined` for all instances in one value, so that
+    each class is examined only once.
     """
     cls = type(value)
+    if examined and (known := examined.get(cls)):
+        its_adapter, is_hashable, module, name, former = known
+        kind, is_ordered, compared, others = its_adapter.take_apart(value)
+        return kind, is_hashable, is_ordered, module, name, compared, others + former
     if cls is Placeholder:
         value._refuse()  # noqa: SLF001 - of this package
     if cls is own_copies.OwnCopy:
-        parts = serialize(value.value)
+        parts = serialize(value.value, examined)
         return parts and (*parts[:-1], [*parts[-1], (own_copies.ATTRIBUTE, True)])
     if cls is Record:
         _, (origin, fields, others) = value.__reduce__()
@@ -164,9 +174,13 @@ def serialize(value: Any) -> tuple[int, bool, bool, str, str, Attributes, Attrib
         return None
     kind, is_ordered, compared, others = adapter.take_apart(value)
     named = generics.origin(cls) if adapter in _VALIDATING else cls
-    name = field_types.standard_module(cls) or module_name(named), named.__qualname__
-    others = others + former_names.attributes(named)
-    return kind, kind != DATACLASS or cls.__hash__ is not None, is_ordered, *name, compared, others
+    module = field_types.standard_module(cls) or module_name(named)
+    name = named.__qualname__
+    former = former_names.attributes(named)
+    is_hashable = kind != DATACLASS or cls.__hash__ is not None
+    if examined is not None:
+        examined[cls] = adapter, is_hashable, module, name, former
+    return kind, is_hashable, is_ordered, module, name, compared, others + former
 
 
 def advice(value: object) -> str | None:

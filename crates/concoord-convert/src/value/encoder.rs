@@ -72,6 +72,9 @@ pub(super) struct Encoder<'py> {
     /// depth. Each entry also holds a reference to the object, so that no other object can get its
     /// address.
     remembered: BTreeMap<(usize, usize), (Range<usize>, Bound<'py, PyAny>)>,
+    /// What Python has found out about the classes of the instances so far. It lasts for one encoded
+    /// value, because a program may change a class between two values.
+    pub(super) examined: Option<Bound<'py, PyDict>>,
 }
 
 impl<'py> Encoder<'py> {
@@ -84,6 +87,7 @@ impl<'py> Encoder<'py> {
             common: Common::Sent,
             adds_keep_marks: false,
             remembered: BTreeMap::new(),
+            examined: None,
         }
     }
 

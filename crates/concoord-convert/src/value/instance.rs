@@ -6,7 +6,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyList, PyString};
+use pyo3::types::{PyDict, PyList, PyString};
 
 use super::{Decoder, Encoder, Unencodable, Written};
 
@@ -31,8 +31,9 @@ impl<'py> Encoder<'py> {
     pub(super) fn instance(&mut self, object: &Bound<'py, PyAny>, depth: usize) -> Written {
         let py = object.py();
         let records = in_python(py)?;
+        let examined = &*self.examined.get_or_insert_with(|| PyDict::new(py));
         let parts = records
-            .call_method1(intern!(py, "serialize"), (object,))?
+            .call_method1(intern!(py, "serialize"), (object, examined))?
             .extract::<Option<Parts<'_>>>()?;
         let Some(parts) = parts else {
             let advice = records.call_method1("advice", (object,))?.extract::<Option<String>>()?;
