@@ -23,10 +23,13 @@ import pytest
 
 import concoord
 import concoord.object
+from concoord._base import search
 from concoord._base.facets import MISSING, Facet, Reach
 from concoord._host.code import importer
 from concoord._host.code.facets import Facets
+from concoord._host.runtime import search_plans
 from concoord._values import (
+    caller_warnings,
     data_classes,
     former_names,
     forwarding,
@@ -244,6 +247,53 @@ def test_instances_in_one_value_are_sent_as_if_each_were_alone(seed, monkeypatch
         assert outcome(list, values) == expected
         results[type(expected)] += 1
     assert min(results[bytes], results[tuple]) > 5
+
+
+class Favourite:
+    by_pair = concoord.Index("reader", "article")
+    by_article = concoord.Index("article", keep_none=True)
+    by_tag = concoord.Index(concoord.each("tags"), "reader")
+
+    def fill(self, reader: Any, article: Any, tags: list[Any]) -> None:
+        self.reader = reader
+        self.article = article
+        self.tags = tags
+
+
+@pytest.mark.filterwarnings("ignore")
+@pytest.mark.parametrize("seed", range(4))
+def test_random_searches_end_as_without_their_short_paths(seed, monkeypatch):
+    draws = random.Random(seed)
+    keys = ["ada", "bob", 1, 2]
+    objects = LocalObjects(Favourite)
+    for name in range(20):
+        objects.get(Favourite, name).fill(*draws.choices(keys, k=2), draws.sample(keys, 2))
+    warnings: list[str] = []
+    monkeypatch.setattr(caller_warnings, "add", warnings.append)
+
+    def results(function: Any, index: Any, values: list[Any], options: dict[str, Any]) -> Any:
+        def run() -> Any:
+            found = function(index, *values, **options)
+            return found if type(found) is int else list(found)
+
+        warnings.clear()
+        return outcome(run), list(warnings)
+
+    odd = [*DATA, concoord.any_of(keys), concoord.any_of([])]
+    conditions = [(Favourite.by_article, "ada")]
+    options = {"reverse": True, "limit": 1, "start": 1, "prefix": "a", "where": conditions}
+    for _ in range(400):
+        arguments = (
+            draws.choice([objects.count, objects.find, objects.distinct]),
+            draws.choice([Favourite.by_pair, Favourite.by_article, Favourite.by_tag]),
+            [draws.choice(draws.choice([keys, keys, odd])) for _ in range(draws.randint(0, 3))],
+            {name: value for name, value in options.items() if draws.random() < 0.1},
+        )
+        with monkeypatch.context() as patch:
+            for module in search, search_plans:
+                patch.setattr(module, "are_single", lambda _: False)
+            expected = results(*arguments)
+        assert results(*arguments) == expected, arguments
 
 
 def parts_of(code: types.CodeType) -> list[Any]:

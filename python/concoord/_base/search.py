@@ -208,6 +208,10 @@ class Search(NamedTuple):
 
         `function` is one of these three names.
         """
+        # A method may run such a search for each row of a page. It would pass all checks below.
+        if not options and type(index) is Index and index.name and are_single(values):
+            is_count, is_distinct = function == "count", function == "distinct"
+            return cls(index.name, values, counts=is_count, is_distinct=is_distinct)
         for option in options:
             if option not in _OPTIONS[function]:
                 raise TypeError(f"{function}() got an unexpected keyword argument {option!r}")
@@ -277,6 +281,14 @@ def with_search_options(function: F) -> F:
         parameters.append(inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default))
     vars(function)["__signature__"] = signature.replace(parameters=parameters)
     return function
+
+
+def are_single(values: Iterable[object]) -> bool:
+    """Return whether the values of a search include neither `None` nor an `any_of`."""
+    for it in values:  # noqa: SIM110 - a generator takes twice as long
+        if it is None or type(it) is list or type(it) is AnyOf:
+            return False
+    return True
 
 
 def _index_name(index: Index | str | type) -> str:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._base import rules
 from concoord._base.index import Index, indexes_of
-from concoord._base.search import Search, check_none
+from concoord._base.search import Search, are_single, check_none
 from concoord._concoord import index_key, sort_key
 from concoord._host.code.index_keys import KeyReader
 from concoord._host.runtime import key_kinds, key_texts
@@ -74,13 +74,17 @@ _indexes_of = functools.lru_cache(maxsize=256)(indexes_of)
 
 def plan_of(index: Index, search: Search, entries: RecordRange) -> Plan:
     """Return the plan for a search. It starts at the first row, and ignores any cursor."""
-    ranges = _ranges(index, search, entries)
     given_count = len(search.values)
+    if _has_only_values(search) and given_count <= len(index.attributes):
+        ranges = [Range(joined(search.values), b"", END)]
+        filters = []
+    else:
+        ranges = _ranges(index, search, entries)
+        filters = [_filter(index, it, search.has_texts) for it in _conditions(search)]
     has_given_each = index.each_position is not None and index.each_position < given_count
-    filters = [_filter(index, it, search.has_texts) for it in _conditions(search)]
     return Plan(
         index.name,
-        ranges if all(it.prefixes for it in filters) else [],
+        ranges if not filters or all(it.prefixes for it in filters) else [],
         filters,
         given_count,
         may_repeat=has_given_each and len(ranges) > 1,
@@ -88,6 +92,13 @@ def plan_of(index: Index, search: Search, entries: RecordRange) -> Plan:
         is_distinct=search.is_distinct,
         after=None,
     )
+
+
+def _has_only_values(search: Search) -> bool:
+    """Return whether a search selects all rows with one value for each of the first attributes."""
+    has_no_bounds = search.start is None and search.stop is None and search.prefix is None
+    is_special = search.where or search.has_texts or search.is_distinct
+    return has_no_bounds and not is_special and are_single(search.values)
 
 
 def _conditions(search: Search) -> list[Search]:
@@ -149,6 +160,9 @@ def _whole_attributes(index: Index) -> list[str | None]:
 
 def check_keys(index: Index, search: Search, entries: RecordRange, *, is_empty: bool) -> None:
     """Warn of searched values of another kind than the stored keys, and refuse such bounds."""
+    # No check below applies to the usual search that has found something.
+    if not is_empty and index.references is None and _has_only_values(search):
+        return
     if search.has_texts or any(it == [] for it in search.values if type(it) is list):
         return
     # The first value of an `any_of` stands for all its values when kinds are compared.
