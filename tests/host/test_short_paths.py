@@ -27,6 +27,7 @@ from concoord._base import search
 from concoord._base.facets import MISSING, Facet, Reach
 from concoord._host.code import importer
 from concoord._host.code.facets import Facets
+from concoord._host.host import Host
 from concoord._host.runtime import search_plans
 from concoord._values import (
     caller_warnings,
@@ -294,6 +295,34 @@ def test_random_searches_end_as_without_their_short_paths(seed, monkeypatch):
                 patch.setattr(module, "are_single", lambda _: False)
             expected = results(*arguments)
         assert results(*arguments) == expected, arguments
+
+
+class Diver:
+    def dive(self, levels: int) -> None:
+        if levels:
+            self.dive(levels - 1)
+        else:
+            self.touch()
+
+    @concoord.atomic
+    def touch(self) -> None: ...
+
+
+def test_stack_is_tested_from_the_same_depth_as_in_release_2_3(monkeypatch):
+    """That release skips the test unless `check_stack` finds a frame at a fifth of the limit."""
+    depths = []
+
+    def check_stack(_: Host) -> None:
+        frame, depth = sys._getframe(), 0
+        while frame := frame.f_back:
+            depth += 1
+        depths.append(depth)
+
+    monkeypatch.setattr(Host, "check_stack", check_stack)
+    diver = LocalObjects(Diver).get(Diver)
+    for levels in range(sys.getrecursionlimit() // 5):
+        diver.dive(levels)
+    assert min(depths) == sys.getrecursionlimit() // 5
 
 
 def parts_of(code: types.CodeType) -> list[Any]:

@@ -55,6 +55,7 @@ use crate::objects::{index_entries, mappings, unloadable};
 use crate::python::codec::Failure;
 use crate::python::errors::{blocked, exception, over_quota, removed, skipped};
 use crate::python::host::{Host, ObjectWaits, Rules};
+use crate::python::stack;
 
 pub(crate) struct Runner {
     objects: Objects,
@@ -374,7 +375,7 @@ impl Runner {
     /// Counts an object that a method uses through `concoord.get`. Fails if the call uses too many
     /// objects, or if too little stack is left.
     pub(crate) fn count_use(&self, py: Python<'_>, key: &Key) -> PyResult<()> {
-        self.host().check_stack(py)?;
+        stack::check(py, self.host())?;
         self.used.add(key)
     }
 

@@ -297,14 +297,9 @@ class Host:
         """Raise `RecursionError` unless `FRAMES_RESERVED` more frames fit on the stack.
 
         A worker that has evicted an object needs those frames to load it. All workers check, so
-        that the call fails on every replica alike.
+        that the call fails on every replica alike. This test is slow, so the driver's
+        `python/stack.rs` skips it if the stack is shallow.
         """
-        # Skip the slow test below if the stack is shallow. A fifth of the limit is safe even if
-        # each frame counts several times towards the limit.
-        try:
-            sys._getframe(sys.getrecursionlimit() // 5)  # noqa: SLF001 - Python documents this function
-        except ValueError:
-            return
         # Calls through C code may also count towards the limit, so counting Python frames is not
         # enough. Recurse for real instead.
         try:

@@ -9,6 +9,7 @@ use super::{method_ends, methods};
 use crate::base::frames::{Frame, Mode};
 use crate::python::errors::{Signal, TooLargeError, runtime_error};
 use crate::python::host::Any;
+use crate::python::stack;
 use crate::runner::{Runner, undo, unused_items};
 
 /// Calls `function`, the body of the atomic `method`, and undoes its effects if it fails.
@@ -22,7 +23,7 @@ pub(super) fn run<'py>(
     // so nothing is undone.
     let Some(frame) = runner.frames().top() else { return function() };
     let Some(object) = frame.changed() else { return function() };
-    runner.host().check_stack(py)?;
+    stack::check(py, runner.host())?;
     let is_for_client = runner.savepoints().depth() == 0 && is_called_by_client(&frame, method);
     let atomicity = frame.begin_atomic();
     unused_items::put_away(py, runner, &object.key)?;

@@ -11,6 +11,7 @@ use crate::objects::keys;
 use crate::objects::names::Names;
 use crate::python::errors::blocked;
 use crate::python::host::Any;
+use crate::python::stack;
 use crate::runner::Runner;
 
 /// [`ClassObjects::read`] stops once the records of its objects take this many bytes. That bounds
@@ -78,7 +79,7 @@ impl ClassObjects {
     fn read<'py>(&self, names: Vec<String>, reader: &Any<'py>) -> PyResult<Any<'py>> {
         let py = reader.py();
         // Only some replicas must load an object, but all must fail alike if the stack is too deep.
-        self.runner.host().check_stack(py)?;
+        stack::check(py, self.runner.host())?;
         let wanted = Vec::from_iter(names.iter().map(|name| Key::new(&self.class, name)));
         let headers = self.runner.objects().headers();
         if wanted.iter().any(|key| headers.is_blocked(key, ALL_STORED)) {
