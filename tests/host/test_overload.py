@@ -115,6 +115,19 @@ def test_followers_read_the_latest_state(office):
         assert office.report().render() == len(reader.look())
 
 
+def test_learners_on_the_host_of_the_only_voter_share_the_reads(office):
+    office.open(size=1)
+    for n in 1, 2:
+        office.serve([n], "--learner")
+    reader = office.report(session=office.new_session(reads="followers"))
+
+    def both_have_read():
+        assert office.report().render() == len(reader.look())
+        return reads_of(office, 1) and reads_of(office, 2)
+
+    office.until(both_have_read)
+
+
 def test_slow_read_at_a_follower_does_not_stop_writes(office):
     office.open("--apply-timeout=1h")
     reader = office.report(session=office.new_session(reads="followers"))

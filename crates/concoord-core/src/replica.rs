@@ -393,7 +393,7 @@ impl Replica {
                 }
             }
             PeerMessage::ReadResult(number, call, outcome) => {
-                requests.handle_read_result(from, number, call, outcome, &base.machine, actions);
+                requests.handle_read_result(from, number, call, outcome, base.facts(), actions);
             }
             PeerMessage::ReadsDropped => requests.take_back_reads(from),
             PeerMessage::Join(member) => {
@@ -500,7 +500,7 @@ impl Replica {
                 // The log contains no call of that number: it was a read.
                 None => {
                     if let StepProgress::Ended(_, outcome) = progress {
-                        requests.reply_read(number, outcome, &base.machine, actions);
+                        requests.reply_read(number, outcome, base.facts(), actions);
                     }
                 }
             }

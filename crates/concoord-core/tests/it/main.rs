@@ -15,6 +15,7 @@ mod environment_changes;
 mod event_faults;
 mod event_polls;
 mod folders;
+mod follower_reads;
 mod golden;
 mod history;
 mod hosted_replica;

@@ -210,6 +210,8 @@ pub(crate) struct World {
     pub(crate) has_default_timeouts: bool,
     /// How much longer the store of a node takes for each request.
     pub(crate) store_delays: BTreeMap<usize, Time>,
+    /// Whether workers and the network never have their rare long delays.
+    pub(crate) is_steady: bool,
     /// Whether any object has diverged in this run.
     has_diverged: bool,
     /// Nodes that keep their log in memory although others are durable.
@@ -314,6 +316,7 @@ impl World {
             clients_follow_leader: false,
             has_default_timeouts: false,
             store_delays: BTreeMap::new(),
+            is_steady: false,
             has_diverged: false,
             in_memory: BTreeSet::new(),
             sends_poison: false,

@@ -30,6 +30,7 @@
 pub(super) mod delegation;
 pub(super) mod hosted;
 mod serving;
+mod short_methods;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

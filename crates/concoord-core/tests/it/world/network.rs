@@ -186,7 +186,7 @@ impl World {
         let lost = self.cut.contains(&(from, to)) || self.random.below(1000) < self.loss_percent;
         let delay = 20
             + self.random.below(200)
-            + if self.random.chance(2) { self.random.below(30_000) } else { 0 }
+            + if self.random.chance(2) && !self.is_steady { self.random.below(30_000) } else { 0 }
             + self.inbound_delays.get(&to).copied().unwrap_or(0);
         let ends = (self.nodes[from].id, self.nodes[to].incarnation);
         if is_snapshot(&message) {

@@ -40,6 +40,10 @@ pub(crate) struct UnitTimes {
     pub(crate) loading: Time,
     /// How each read ends its process, if reads do.
     pub(crate) read_failure: Option<ReadFailure>,
+    /// How long each request with reads takes in addition.
+    pub(crate) reading: Time,
+    /// How many reads of clients the worker of each node has run.
+    pub(crate) reads: BTreeMap<usize, usize>,
     /// How much longer than usual a new process takes to start.
     pub(crate) start: Time,
     of_items: BTreeMap<i64, Time>,

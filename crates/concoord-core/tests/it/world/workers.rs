@@ -249,11 +249,12 @@ impl World {
         let has_work =
             worker.is_loading || !worker.process.is_idle() && !worker.journal.is_holding();
         if has_work && !worker.is_paused && !std::mem::replace(&mut worker.is_scheduled, true) {
-            let slow = worker.crashes == 0 && self.random.chance(3);
+            let slow = worker.crashes == 0 && self.random.chance(3) && !self.is_steady;
             let time = 20 + self.random.below(if slow { 200_000 } else { 1_000 });
             // The rare pauses stay as they are.
             let slowness = if slow { 1 } else { self.slowness.get(&node).copied().unwrap_or(1) };
-            let taken = time * slowness;
+            let reads = matches!(worker.process.requests.front(), Some(ToWorker::Read { .. }));
+            let taken = time * slowness + if reads { self.unit_times.reading } else { 0 };
             if worker.next_step().is_some() {
                 worker.step_time += taken;
                 worker.timed_steps.push(TimedStep { started_at: self.now, taken });
@@ -297,6 +298,11 @@ impl World {
             self.nodes[node].worker.is_scheduled = true;
             self.read_answers(node);
             return self.schedule(self.now + time, SimEvent::Work(node, incarnation));
+        }
+        if let Some(ToWorker::Read { calls, .. }) = self.nodes[node].worker.process.requests.front()
+        {
+            let of_clients = calls.iter().filter(|read| read.step.call().is_some());
+            *self.unit_times.reads.entry(node).or_default() += of_clients.count();
         }
         if spent.is_break() || self.crashes_by_chance(node) || self.run_process(node).is_break() {
             self.replace_process(node);

@@ -5,20 +5,24 @@
 //! index. The member runs the read once it has applied that index, so the read is linearizable. If the
 //! member fails or falls behind, the leader runs the read itself. If the member has not begun a read
 //! within a second, the leader takes the read back, to run it elsewhere.
+//!
+//! If all members are busy and the leader's worker is idle, the leader *keeps* a read of a
+//! [short method](super::short_methods), and runs it itself.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use concoord_protocol::call::{Call, CallId, ConnectionId};
+use concoord_protocol::call::{Call, CallId, ConnectionId, Outcome};
 use concoord_protocol::limits::FORWARDED_BYTES_MAX;
 use concoord_protocol::view::ReplicaId;
 
 use super::hosted::OpenRead;
+use super::short_methods::ShortMethods;
 use crate::replica::base::HealthReports;
 
 /// A member is *slow* if its oldest unanswered read has taken longer than this. A slow member gets
 /// further reads only if all members are slow.
-const SLOW: Duration = Duration::from_millis(200);
+pub(super) const SLOW: Duration = Duration::from_millis(200);
 
 /// The leader takes back a read that a member has not begun within this time, if the member has stalled
 /// or another member is free.
@@ -29,6 +33,11 @@ pub(crate) struct Delegation {
     /// The members to which this leader may delegate reads. The map is empty at a follower.
     members: BTreeMap<ReplicaId, Member>,
     last_number: u64,
+    short_methods: ShortMethods,
+    /// Whether this leader's own worker has the cluster's environment, and so can run reads.
+    pub(crate) may_keep: bool,
+    /// The read that this leader has kept, until that read ends or is late.
+    kept: Option<KeptRead>,
 }
 
 /// A read of a client that is connected to this replica.
@@ -65,6 +74,13 @@ struct Member {
 struct SentRead {
     read: ClientRead,
     sent_at: Duration,
+    /// How many unanswered reads the member had when it got this one.
+    earlier: usize,
+}
+
+struct KeptRead {
+    call: Call,
+    since: Duration,
 }
 
 impl Member {
@@ -81,6 +97,36 @@ impl Member {
 }
 
 impl Delegation {
+    /// Decides whether the leader's worker, which must be idle, runs this read. Records it if so.
+    pub(crate) fn keep(&mut self, call: &Call, now: Duration) -> bool {
+        let is_busy = |member: &Member| !member.reads.is_empty() || member.is_stalled;
+        let keeps = self.may_keep
+            && self.members.values().all(is_busy)
+            && self.short_methods.contains(call);
+        if keeps {
+            self.kept = Some(KeptRead { call: call.clone(), since: now });
+        }
+        keeps
+    }
+
+    /// Records that this replica's worker has answered a read, which may be the kept one.
+    pub(crate) fn end_own(&mut self, id: CallId, outcome: &Outcome, now: Duration) {
+        if let Some(KeptRead { call, since }) = self.kept.take_if(|kept| kept.call.id() == id) {
+            self.short_methods.learn(&call, outcome, now.saturating_sub(since), 0);
+        }
+    }
+
+    /// Suspects the methods of the reads that keep a worker waiting. Such a read may never end.
+    pub(crate) fn suspect_late_reads(&mut self, now: Duration) {
+        let oldest = self.members.values().filter_map(|member| member.reads.values().next());
+        for sent in oldest.filter(|sent| sent.sent_at + SLOW < now) {
+            self.short_methods.suspect(&sent.read.call);
+        }
+        if let Some(kept) = self.kept.take_if(|kept| kept.since + SLOW < now) {
+            self.short_methods.suspect(&kept.call);
+        }
+    }
+
     /// Chooses a member to run the read, and records the assignment; `None` if no member can take
     /// another read.
     pub(crate) fn assign(
@@ -103,13 +149,19 @@ impl Delegation {
         member.silent_since.get_or_insert(now);
         member.bytes += call.size();
         let read = ClientRead { connection, call: call.clone() };
-        member.reads.insert(number, SentRead { read, sent_at: now });
+        member.reads.insert(number, SentRead { read, sent_at: now, earlier: member.reads.len() });
         Some(Assignment { member: *id, number })
     }
 
     /// Records that the member `by` has answered a delegated read, and returns the read; `None` if it
     /// is no longer assigned to that member.
-    pub(crate) fn end(&mut self, by: ReplicaId, number: u64, id: CallId) -> Option<ClientRead> {
+    pub(crate) fn end(
+        &mut self,
+        by: ReplicaId,
+        (number, id): (u64, CallId),
+        outcome: &Outcome,
+        now: Duration,
+    ) -> Option<ClientRead> {
         let member = self.members.get_mut(&by)?;
         member.silent_since = None;
         member.is_stalled = false;
@@ -118,8 +170,9 @@ impl Delegation {
         if member.reads.get(&number)?.read.call.id() != id {
             return None;
         }
-        let read = member.reads.remove(&number)?.read;
+        let SentRead { read, sent_at, earlier } = member.reads.remove(&number)?;
         member.bytes -= read.call.size();
+        self.short_methods.learn(&read.call, outcome, now.saturating_sub(sent_at), earlier);
         Some(read)
     }
 

@@ -69,6 +69,11 @@ impl HostedReads {
         !self.arrived.is_empty() || !self.waiting.is_unused()
     }
 
+    /// Whether no read runs in the worker, or waits for it.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.running.is_empty() && self.arrived.is_empty() && self.waiting.len() == 0
+    }
+
     /// Takes the reads that must run or be refused now. `logged` is the estimated running time of the
     /// logged calls that are already in the worker.
     pub(crate) fn take(

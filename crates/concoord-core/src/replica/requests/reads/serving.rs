@@ -13,7 +13,7 @@ use super::{Read, ReadKind, Reads};
 use crate::machine::Machine;
 use crate::peer::PeerMessage;
 use crate::raft::ConfirmedRead;
-use crate::replica::base::{Actions, Facts, Leader, Proposing};
+use crate::replica::base::{Actions, Environment, Facts, Leader, Proposing};
 use crate::replica::events::{Action, WorkerAction};
 use crate::replica::readiness::ReportedProblems;
 use crate::replica::requests::Requests;
@@ -118,8 +118,13 @@ impl Requests {
             return false;
         }
         let mut has_delegated = false;
+        let has_no_writes = machine.steps().count() == 0 && self.gate.logged.calls == 0;
         for ClientRead { connection, call } in self.to_delegate.drain(..) {
-            match self.delegation.assign(connection, &call, now) {
+            let is_idle = has_no_writes && self.hosted_reads.is_empty();
+            let is_kept = is_idle && self.delegation.keep(&call, now);
+            let assignment =
+                if is_kept { None } else { self.delegation.assign(connection, &call, now) };
+            match assignment {
                 Some(Assignment { member, number }) => {
                     actions.send(member, PeerMessage::Read(number, applied, call));
                     has_delegated = true;
@@ -166,11 +171,12 @@ impl Requests {
         number: u64,
         id: CallId,
         outcome: Outcome,
-        machine: &Machine,
+        facts: Facts<'_>,
         actions: &mut Actions,
     ) {
-        if let Some(ClientRead { connection, call }) = self.delegation.end(from, number, id) {
-            self.end_read(OpenRead::of_client(connection, call), outcome, machine, actions);
+        let ended = self.delegation.end(from, (number, id), &outcome, facts.now());
+        if let Some(ClientRead { connection, call }) = ended {
+            self.end_read(OpenRead::of_client(connection, call), outcome, facts.machine, actions);
         }
     }
 
@@ -184,6 +190,8 @@ impl Requests {
                 }
             }
         }
+        self.delegation.may_keep = *facts.environment == Environment::Checked;
+        self.delegation.suspect_late_reads(facts.now());
         let answer_timeout = facts.config.worker_timeout / 3;
         for id in self.delegation.follow(&able, facts.now(), answer_timeout) {
             self.take_back_reads(id);
@@ -236,10 +244,12 @@ impl Requests {
         &mut self,
         number: u64,
         outcome: Outcome,
-        machine: &Machine,
+        facts: Facts<'_>,
         actions: &mut Actions,
     ) {
         let Some(read) = self.hosted_reads.end(number) else { return };
+        self.delegation.end_own(read.call.id(), &outcome, facts.now());
+        let machine = facts.machine;
         // These results list sessions, whose origins the worker does not know.
         let is_description = matches!(
             Operation::of(&read.call.method),
