@@ -268,42 +268,10 @@ fn plan_and_carry_out(
     };
     if has_notes {
         let returning = earlier_files::carry_over(old, &mut new);
-        // Nobody watches a command that waits, and a rollback can't undo a switch of packages.
-        if !returning.is_empty() && options.names_nothing() {
-            let text = format!(
-                "the cluster has had this version of {} before, so the files on this host may be \
-                 out of date. To install them anyway, name a CLASS",
-                escape::line(&returning.join(", "))
-            );
-            return Err(Failure::new(Exit::Refused, text));
-        }
-        if !returning.is_empty() && !options.rollback {
-            options.report().earlier_files(returning);
-        }
+        report_earlier_files(options, returning)?;
     }
     let refusal = report_findings(options, &findings, &plan, &python)?;
-    let switches = switches(old, &new);
-    if switches.is_empty() && voters.any_awaits() && options.names_nothing() {
-        note(
-            "Note: this command has the Python and the packages that the cluster has already, but \
-             some replicas have others. Update those hosts, or run the command on one of them.",
-        );
-    }
-    if voters.conversion(options.repeat_calls).is_none() {
-        // With --python, the hosts may have both environments.
-        let expects_rollout = options.wait
-            || voters.any_awaits()
-                && options.python.is_none()
-                && !options.rollback
-                && !options.dry_run;
-        if expects_rollout && !switches.is_empty() {
-            return Ok(Ending::LacksVoters(voters.too_few(&switches)));
-        }
-    } else if !plan.changes.renamed.is_empty() || !plan.changes.removed.is_empty() {
-        let text = "most voters await a switch of Python or packages, which can't rename or remove a \
-                    class: do that in a later upgrade";
-        return Err(Failure::new(Exit::Refused, text));
-    } else if let Err(failure) = voters.check_settled() {
+    if let Some(failure) = check_voters(options, voters, &plan, &switches(old, &new))? {
         return Ok(Ending::LacksVoters(failure));
     }
     match carry_out(options, &client, &cluster, (&plan, &new), voters, refusal) {
@@ -328,6 +296,56 @@ fn plan_and_carry_out(
         note("Note: a rollback does not check the stored jobs.");
     }
     Ok(Ending::Done)
+}
+
+/// Warns of files that the cluster has had before. Refuses them if the command names no class: nobody
+/// watches a command that waits, and a rollback can't undo a switch of packages.
+fn report_earlier_files(options: &Options, files: Vec<String>) -> Result<(), Failure> {
+    if files.is_empty() || options.rollback {
+        return Ok(());
+    }
+    if options.names_nothing() {
+        let text = format!(
+            "the cluster has had this version of {} before, so the files on this host may be out of \
+             date. To install them anyway, name a CLASS",
+            escape::line(&files.join(", "))
+        );
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    options.report().earlier_files(files);
+    Ok(())
+}
+
+/// Compares the `switches` of Python and packages with the state of a rolling update. Returns why the
+/// upgrade must wait for more voters, if it must.
+fn check_voters(
+    options: &Options,
+    voters: &Voters,
+    plan: &Plan,
+    switches: &[String],
+) -> Result<Option<Failure>, Failure> {
+    if switches.is_empty() && voters.any_awaits() && options.names_nothing() {
+        note(
+            "Note: this command has the Python and the packages that the cluster has already, but \
+             some replicas have others. Update those hosts, or run the command on one of them.",
+        );
+    }
+    if voters.conversion(options.repeat_calls).is_none() {
+        // With --python, the hosts may have both environments.
+        let expects_rollout = options.wait
+            || voters.any_awaits()
+                && options.python.is_none()
+                && !options.rollback
+                && !options.dry_run;
+        let must_wait = expects_rollout && !switches.is_empty();
+        return Ok(if must_wait { Some(voters.too_few(switches)) } else { None });
+    }
+    if !plan.changes.renamed.is_empty() || !plan.changes.removed.is_empty() {
+        let text = "most voters await a switch of Python or packages, which can't rename or remove a \
+                    class: do that in a later upgrade";
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    Ok(voters.check_settled().err())
 }
 
 /// Prints the warnings about the new code. Fails if the code is refused, but returns the reason in
