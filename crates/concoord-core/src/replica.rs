@@ -623,7 +623,8 @@ impl Replica {
             }
         }
         self.requests.follow_majority(self.base.facts());
-        self.requests.choose_read_members(self.health.reported(), self.base.facts());
+        let has_worker = self.health.has_worker(&self.copies, self.base.facts());
+        self.requests.choose_read_members(self.health.reported(), has_worker, self.base.facts());
         self.requests.grant_reply_turn(&self.base.machine, &mut self.actions);
         self.requests.end_waits_of_readers(self.base.now());
         if self.base.clock.is_every(CHECK_TICKS) {

@@ -109,6 +109,7 @@ impl Replica {
         self.snapshots.applied(kind, command_count, data.len());
         if !Arc::ptr_eq(&old, self.base.machine.catalog()) {
             self.snapshots.code_changed(index);
+            self.requests.forget_short_methods();
             self.disconnect_if_requests_are_outdated(&old);
         }
         if let Some(at_commit) = at_commit

@@ -270,11 +270,16 @@ impl Health {
         }
     }
 
-    fn health_report(&self, to: ReplicaId, copies: &Copies, facts: Facts<'_>) -> HealthReport {
-        let has_worker = !facts.is_witness()
+    /// Whether this replica has a worker that can run methods now.
+    pub(crate) fn has_worker(&self, copies: &Copies, facts: Facts<'_>) -> bool {
+        !facts.is_witness()
             && *facts.environment == Environment::Checked
             && !self.lacks_worker()
-            && !copies.is_repairing();
+            && !copies.is_repairing()
+    }
+
+    fn health_report(&self, to: ReplicaId, copies: &Copies, facts: Facts<'_>) -> HealthReport {
+        let has_worker = self.has_worker(copies, facts);
         HealthReport {
             sent_at: facts.now(),
             wall_ms: facts.clock.own_ms(),

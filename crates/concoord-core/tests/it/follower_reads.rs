@@ -81,3 +81,15 @@ fn method_that_becomes_slow_leaves_the_leader_until_it_is_short_again() {
         assert!(readers.reads_at_leader(60, 8) > 0, "seed {seed}");
     }
 }
+
+#[test]
+fn method_that_was_very_slow_once_stays_away_from_the_leader() {
+    for seed in seeds(10) {
+        let mut readers = Readers::new(seed);
+        assert!(readers.reads_at_leader(60, 8) > 0, "seed {seed}");
+        readers.world.unit_times.reading = 3 * SLOW_READ;
+        readers.reads_at_leader(1, 1);
+        readers.world.unit_times.reading = 0;
+        assert_eq!(readers.reads_at_leader(60, 8), 0, "seed {seed}");
+    }
+}

@@ -6,8 +6,8 @@
 //! member fails or falls behind, the leader runs the read itself. If the member has not begun a read
 //! within a second, the leader takes the read back, to run it elsewhere.
 //!
-//! If all members are busy and the leader's worker is idle, the leader *keeps* a read of a
-//! [short method](super::short_methods), and runs it itself.
+//! If all members are busy and the leader's worker is idle, the leader runs a read of a
+//! [short method](super::short_methods) itself. Such a read is *kept*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(crate) struct Delegation {
     members: BTreeMap<ReplicaId, Member>,
     last_number: u64,
     short_methods: ShortMethods,
-    /// Whether this leader's own worker has the cluster's environment, and so can run reads.
+    /// Whether this leader's own worker can run reads.
     pub(crate) may_keep: bool,
     /// The read that this leader has kept, until that read ends or is late.
     kept: Option<KeptRead>,
@@ -60,6 +60,8 @@ pub(crate) struct Assignment {
 
 #[derive(Default)]
 struct Member {
+    /// When the member last answered a read.
+    answered_at: Duration,
     /// The delegated reads that the member has not answered, by their numbers.
     reads: BTreeMap<u64, SentRead>,
     bytes: usize,
@@ -74,8 +76,6 @@ struct Member {
 struct SentRead {
     read: ClientRead,
     sent_at: Duration,
-    /// How many unanswered reads the member had when it got this one.
-    earlier: usize,
 }
 
 struct KeptRead {
@@ -84,6 +84,11 @@ struct KeptRead {
 }
 
 impl Member {
+    /// Returns how long the member's worker may have spent on a read that it got at `sent_at`.
+    fn running_time(&self, sent_at: Duration, now: Duration) -> Duration {
+        now.saturating_sub(sent_at.max(self.answered_at))
+    }
+
     fn is_slow(&self, now: Duration) -> bool {
         self.is_stalled || self.has_waited(now, SLOW)
     }
@@ -98,7 +103,7 @@ impl Member {
 
 impl Delegation {
     /// Decides whether the leader's worker, which must be idle, runs this read. Records it if so.
-    pub(crate) fn keep(&mut self, call: &Call, now: Duration) -> bool {
+    pub(crate) fn try_keep(&mut self, call: &Call, now: Duration) -> bool {
         let is_busy = |member: &Member| !member.reads.is_empty() || member.is_stalled;
         let keeps = self.may_keep
             && self.members.values().all(is_busy)
@@ -112,19 +117,27 @@ impl Delegation {
     /// Records that this replica's worker has answered a read, which may be the kept one.
     pub(crate) fn end_own(&mut self, id: CallId, outcome: &Outcome, now: Duration) {
         if let Some(KeptRead { call, since }) = self.kept.take_if(|kept| kept.call.id() == id) {
-            self.short_methods.learn(&call, outcome, now.saturating_sub(since), 0);
+            self.short_methods.learn(&call, outcome, now.saturating_sub(since));
         }
     }
 
-    /// Suspects the methods of the reads that keep a worker waiting. Such a read may never end.
-    pub(crate) fn suspect_late_reads(&mut self, now: Duration) {
-        let oldest = self.members.values().filter_map(|member| member.reads.values().next());
-        for sent in oldest.filter(|sent| sent.sent_at + SLOW < now) {
-            self.short_methods.suspect(&sent.read.call);
+    /// Rules out the methods of the reads that have run for too long. Such a read may never end.
+    pub(crate) fn rule_out_slow_reads(&mut self, now: Duration) {
+        for member in self.members.values() {
+            if let Some(oldest) = member.reads.values().next()
+                && member.running_time(oldest.sent_at, now) > SLOW
+            {
+                self.short_methods.rule_out(&oldest.read.call);
+            }
         }
         if let Some(kept) = self.kept.take_if(|kept| kept.since + SLOW < now) {
-            self.short_methods.suspect(&kept.call);
+            self.short_methods.rule_out(&kept.call);
         }
+    }
+
+    /// Forgets which methods are short, since an upgrade has changed the code.
+    pub(crate) fn forget_methods(&mut self) {
+        self.short_methods = ShortMethods::default();
     }
 
     /// Chooses a member to run the read, and records the assignment; `None` if no member can take
@@ -149,7 +162,7 @@ impl Delegation {
         member.silent_since.get_or_insert(now);
         member.bytes += call.size();
         let read = ClientRead { connection, call: call.clone() };
-        member.reads.insert(number, SentRead { read, sent_at: now, earlier: member.reads.len() });
+        member.reads.insert(number, SentRead { read, sent_at: now });
         Some(Assignment { member: *id, number })
     }
 
@@ -170,9 +183,10 @@ impl Delegation {
         if member.reads.get(&number)?.read.call.id() != id {
             return None;
         }
-        let SentRead { read, sent_at, earlier } = member.reads.remove(&number)?;
+        let SentRead { read, sent_at } = member.reads.remove(&number)?;
         member.bytes -= read.call.size();
-        self.short_methods.learn(&read.call, outcome, now.saturating_sub(sent_at), earlier);
+        self.short_methods.learn(&read.call, outcome, member.running_time(sent_at, now));
+        member.answered_at = now;
         Some(read)
     }
 

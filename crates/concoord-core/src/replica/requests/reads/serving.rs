@@ -13,7 +13,7 @@ use super::{Read, ReadKind, Reads};
 use crate::machine::Machine;
 use crate::peer::PeerMessage;
 use crate::raft::ConfirmedRead;
-use crate::replica::base::{Actions, Environment, Facts, Leader, Proposing};
+use crate::replica::base::{Actions, Facts, Leader, Proposing};
 use crate::replica::events::{Action, WorkerAction};
 use crate::replica::readiness::ReportedProblems;
 use crate::replica::requests::Requests;
@@ -121,7 +121,7 @@ impl Requests {
         let has_no_writes = machine.steps().count() == 0 && self.gate.logged.calls == 0;
         for ClientRead { connection, call } in self.to_delegate.drain(..) {
             let is_idle = has_no_writes && self.hosted_reads.is_empty();
-            let is_kept = is_idle && self.delegation.keep(&call, now);
+            let is_kept = is_idle && self.delegation.try_keep(&call, now);
             let assignment =
                 if is_kept { None } else { self.delegation.assign(connection, &call, now) };
             match assignment {
@@ -180,8 +180,18 @@ impl Requests {
         }
     }
 
-    /// Chooses the members that get reads. Call it at each tick.
-    pub(crate) fn choose_read_members(&mut self, problems: &ReportedProblems, facts: Facts<'_>) {
+    /// The code has changed, so a method that was short may be slow now.
+    pub(crate) fn forget_short_methods(&mut self) {
+        self.delegation.forget_methods();
+    }
+
+    /// Chooses the members that get reads. Call it at each tick. `has_worker` concerns this replica.
+    pub(crate) fn choose_read_members(
+        &mut self,
+        problems: &ReportedProblems,
+        has_worker: bool,
+        facts: Facts<'_>,
+    ) {
         let mut able = Vec::new();
         if facts.is_serving_leader() {
             for (member, _) in &facts.view().members {
@@ -190,8 +200,8 @@ impl Requests {
                 }
             }
         }
-        self.delegation.may_keep = *facts.environment == Environment::Checked;
-        self.delegation.suspect_late_reads(facts.now());
+        self.delegation.may_keep = has_worker;
+        self.delegation.rule_out_slow_reads(facts.now());
         let answer_timeout = facts.config.worker_timeout / 3;
         for id in self.delegation.follow(&able, facts.now(), answer_timeout) {
             self.take_back_reads(id);

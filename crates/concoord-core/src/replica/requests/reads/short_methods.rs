@@ -12,61 +12,67 @@ use concoord_protocol::operation::Operation;
 
 use super::delegation::SLOW;
 
-/// The time that a quick read may take, and also each read before it in the same worker.
+/// The time that a quick read may take.
 const QUICK: Duration = Duration::from_millis(10);
 
 /// The highest score. A method is short only while it has this score. Each quick read adds 1.
 const SHORT_SCORE: u32 = 100;
 
 /// What a read that is not quick subtracts. A busy host or network also delays some reads, so only
-/// a read that takes longer than [`SLOW`] clears the score.
+/// a read that takes longer than [`SLOW`] rules its method out.
 const LATE_PENALTY: u32 = 10;
 
 /// The most methods to remember for one class. A class may make up the names of its attributes.
 const METHODS_MAX: usize = 1000;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rating {
+    Score(u32),
+    /// A read has taken longer than [`SLOW`]. The method may be slow for only one object or argument,
+    /// so quick reads prove nothing any more.
+    Slow,
+}
+
 #[derive(Default)]
 pub(super) struct ShortMethods {
-    /// The scores, by class and method.
-    scores: BTreeMap<String, BTreeMap<String, u32>>,
+    /// The ratings, by class and method.
+    ratings: BTreeMap<String, BTreeMap<String, Rating>>,
 }
 
 impl ShortMethods {
     pub(super) fn contains(&self, call: &Call) -> bool {
-        let of_class = self.scores.get(&call.object.class);
-        of_class.and_then(|it| it.get(&call.method)) == Some(&SHORT_SCORE)
+        self.rating(call) == Rating::Score(SHORT_SCORE)
     }
 
-    /// Records that a read was answered after `time`. Its worker had `earlier` other reads to run first.
-    pub(super) fn learn(&mut self, call: &Call, outcome: &Outcome, time: Duration, earlier: usize) {
-        let places = u32::try_from(earlier + 1).unwrap_or(u32::MAX);
-        if time > SLOW {
-            return self.suspect(call);
-        }
-        if time > QUICK.saturating_mul(places) {
-            return self.lower(call, LATE_PENALTY);
-        }
+    /// Records that a worker has spent at most `time` on a read.
+    pub(super) fn learn(&mut self, call: &Call, outcome: &Outcome, time: Duration) {
+        let Rating::Score(score) = self.rating(call) else { return };
         // A failed read may have skipped its work. All searches share one name, whatever they visit.
         let is_typical =
             matches!(outcome, Outcome::Returned(_)) && Operation::of(&call.method).is_none();
-        if is_typical && !self.contains(call) {
-            let methods = self.scores.entry(call.object.class.clone()).or_default();
-            if methods.len() > METHODS_MAX {
-                methods.clear();
-            }
-            *methods.entry(call.method.clone()).or_default() += 1;
+        if time > SLOW {
+            self.rule_out(call);
+        } else if time > QUICK {
+            self.rate(call, Rating::Score(score.saturating_sub(LATE_PENALTY)));
+        } else if is_typical && score < SHORT_SCORE {
+            self.rate(call, Rating::Score(score + 1));
         }
     }
 
     /// Records that a read has taken longer than [`SLOW`], even if it has not ended yet.
-    pub(super) fn suspect(&mut self, call: &Call) {
-        self.lower(call, SHORT_SCORE);
+    pub(super) fn rule_out(&mut self, call: &Call) {
+        self.rate(call, Rating::Slow);
     }
 
-    fn lower(&mut self, call: &Call, amount: u32) {
-        let of_class = self.scores.get_mut(&call.object.class);
-        if let Some(score) = of_class.and_then(|it| it.get_mut(&call.method)) {
-            *score = score.saturating_sub(amount);
+    fn rating(&self, call: &Call) -> Rating {
+        let of_class = self.ratings.get(&call.object.class);
+        of_class.and_then(|it| it.get(&call.method)).copied().unwrap_or(Rating::Score(0))
+    }
+
+    fn rate(&mut self, call: &Call, rating: Rating) {
+        let methods = self.ratings.entry(call.object.class.clone()).or_default();
+        if methods.len() < METHODS_MAX || methods.contains_key(&call.method) {
+            methods.insert(call.method.clone(), rating);
         }
     }
 }
