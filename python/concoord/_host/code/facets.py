@@ -74,8 +74,8 @@ class Facets:
         self._internal = MarkedCode(INTERNAL, cls)
         self._unrecorded = MarkedCode(UNRECORDED, cls)
         self._atomic_generators: dict[str, Any] = {}
-        # A subclass may override a marked method with a value such as `None`. That value then
-        # counts as marked, so a read of it needs all checks.
+        # A subclass may override a marked method with a value such as `None`. Release 2.3 then
+        # refuses every attribute that has this value, so values of its type need all checks.
         marked = self._internal.member_types() | self._unrecorded.member_types()
         self._data_types = _DATA_TYPES - marked
         self._has_usual_dict = type(declared(cls, "__dict__")) is types.GetSetDescriptorType
@@ -212,11 +212,12 @@ class Facets:
         member = declared(cls, name)
         if type(member) is types.MemberDescriptorType:
             value = self._stored(instance, name, Kind.SLOT)
-        elif self._has_usual_dict and (member is MISSING or type(member) in _DATA_TYPES):
-            value = instance.__dict__.get(name, MISSING)
+        elif self._has_usual_dict and (member is MISSING or _is_data(member, _DATA_TYPES)):
+            stored = instance.__dict__
+            value = stored.get(name, MISSING) if type(stored) is dict else MISSING
         else:
             return MISSING
-        return value if type(value) in self._data_types and value is not instance else MISSING
+        return value if _is_data(value, self._data_types) and value is not instance else MISSING
 
     def _reach_to_read(self, instance: Any, name: str) -> Reach:
         cls = self._cls
@@ -276,3 +277,8 @@ def _bind(attribute: Any, name: str, instance: Any, cls: type) -> Callable[..., 
 
     call.__qualname__ = f"{cls.__qualname__}.{name}"
     return call
+
+
+def _is_data(value: object, data_types: frozenset[type]) -> bool:
+    # A class with a metaclass of its own may be unhashable.
+    return type(type(value)) is type and type(value) in data_types
