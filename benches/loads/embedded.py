@@ -230,7 +230,9 @@ def _measure_starts(system: type["System"], folder: Path) -> Figures:
     microseconds()
     unchanged = microseconds()
     for module in map(Path, modules):
-        module.write_text(module.read_text().replace("+= cents", "+= int(cents)"))
+        source = module.read_text()
+        assert "+= cents" in source, "the edit would change nothing"
+        module.write_text(source.replace("+= cents", "+= int(cents)"))
     return {"start": unchanged, "edited-start": microseconds()}
 
 

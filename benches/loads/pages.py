@@ -8,7 +8,8 @@ is written meanwhile. The systems take turns, and each figure is the median of t
 
 The part `joins` reads pages whose rows need several objects: 20 summaries, each with its author's
 profile, its number of favorites and two flags for the viewer, and 200 comments with their authors.
-Each row is a pydantic model. PostgreSQL answers one prepared query with joins.
+ConCoord's worker makes a pydantic model of each row. PostgreSQL answers one prepared query with
+joins, and returns plain rows. The time of the clients is not counted.
 
 The part `growth` reads pages by cursor and without totals, and compares the time with the time
 among ten times as many articles. The part `cascade` removes an author with 100,000 articles from
@@ -73,14 +74,15 @@ CREATE INDEX ON comments (article, created)
 """
 
 JOINED_SUMMARIES = """
-SELECT title, description, created, tags,
+SELECT title, description, articles.created, tags,
     (SELECT count(*) FROM favorites WHERE article = id),
     EXISTS (SELECT FROM favorites WHERE article = id AND username = %(viewer)s),
     users.username, bio, image, follows.author IS NOT NULL
-FROM (SELECT * FROM articles ORDER BY created DESC OFFSET %(number)s * 20 LIMIT 20) page
-JOIN users ON users.username = page.author
-LEFT JOIN follows ON follows.username = %(viewer)s AND follows.author = page.author
-ORDER BY created DESC
+FROM (SELECT id, created FROM articles ORDER BY created DESC OFFSET %(number)s * 20 LIMIT 20) page
+JOIN articles USING (id)
+JOIN users ON users.username = articles.author
+LEFT JOIN follows ON follows.username = %(viewer)s AND follows.author = articles.author
+ORDER BY page.created DESC
 """
 
 JOINED_COMMENTS = """
