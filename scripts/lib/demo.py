@@ -1,8 +1,9 @@
-"""A demo: runs the code of the tutorial with three replicas, and kills one of them."""
+"""A demo: runs the class of the README on three replicas, and kills one of them."""
 
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 import tempfile
@@ -10,8 +11,8 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-CONCOORD = str(Path(sys.executable).parent / "concoord")
-COUNTER = "concoord.object.counter.Counter"
+CONCOORD = [sys.executable, "-m", "concoord"]
+README = Path(__file__).resolve().parents[2] / "README.md"
 BOLD, PLAIN = ("\x1b[1m", "\x1b[0m") if sys.stdout.isatty() else ("", "")
 
 
@@ -23,7 +24,7 @@ def step(text: str) -> None:
 def show(*command: str) -> str:
     """Print a command, run it, and print its output."""
     print(f"$ concoord {' '.join(command)}", flush=True)
-    done = subprocess.run([CONCOORD, *command], check=True, capture_output=True, text=True)
+    done = subprocess.run([*CONCOORD, *command], check=True, capture_output=True, text=True)
     print(done.stdout, end="", flush=True)
     return done.stdout
 
@@ -33,11 +34,11 @@ class Replica:
 
     def __init__(self, stack: ExitStack, log: Path, *options: str) -> None:
         """Start the replica, and wait until it serves."""
-        command = ["replica", "-o", COUNTER, "-a", "127.0.0.1", *options]
+        command = ["replica", "-o", "savings.Account", "-a", "127.0.0.1", *options]
         print(f"$ concoord {' '.join(command)}", flush=True)
         stderr = stack.enter_context(log.open("w"))
         self.process = subprocess.Popen(
-            [CONCOORD, *command], stdout=subprocess.PIPE, stderr=stderr, text=True
+            [*CONCOORD, *command], stdout=subprocess.PIPE, stderr=stderr, text=True
         )
         stack.callback(self.stop)
         assert self.process.stdout
@@ -71,65 +72,64 @@ class Console:
             exec(compile(line, "<demo>", "single"), self.names)  # noqa: S102
 
 
-def leader() -> str:
+def leader(addresses: str) -> str:
     """Return the address of the leader, from `concoord status`."""
-    command = [CONCOORD, "status", "--json", "-b", ",".join(ADDRESSES)]
+    command = [*CONCOORD, "status", "--json", "-b", addresses]
     status = subprocess.run(command, check=True, capture_output=True, text=True)
     return str(json.loads(status.stdout)["leader"])
-
-
-ADDRESSES: list[str] = []
 
 
 def main() -> None:
     """Run the demo, and clean up even if it fails."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="concoord-demo-")))
+        stack.callback(os.chdir, Path.cwd())
+        os.chdir(folder)
+        sys.path.insert(0, str(folder))
 
-        step("Start a replica of the Counter, then two that join it")
+        step("Save the script of the README as savings.py")
+        script = README.read_text("utf-8").partition("```python\n")[2].partition("```")[0]
+        Path("savings.py").write_text(script, "utf-8")
+        print(script.partition("if __name__")[0].strip(), flush=True)
+
+        step("Start a replica of the class, then two that join it")
         first = Replica(stack, folder / "1.log")
         replicas = [first]
         replicas += [Replica(stack, folder / f"{n}.log", "-b", first.address) for n in (2, 3)]
-        ADDRESSES.extend(replica.address for replica in replicas)
+        addresses = ",".join(replica.address for replica in replicas)
+        show("status", "-b", addresses)
 
-        step("Use it from Python as if it were local")
+        step("Call an account, kill the leader, and call the account again")
         console = Console()
         console.run(
-            "from concoord.proxy.counter import Counter",
-            f'c = Counter("{", ".join(ADDRESSES)}")',
-            "c.increment()",
-            "c.increment()",
-            "c.getvalue()",
+            "import concoord",
+            "from savings import Account",
+            f'db = concoord.open("{addresses}", Account)',
+            'alice = db.get(Account, "alice")',
+            "alice.add(100)",
         )
-
-        step("See who replicates it")
-        show("status", "-b", first.address)
-
-        step("Kill the leader")
-        led = leader()
+        led = leader(addresses)
         victim = next(replica for replica in replicas if replica.address == led)
-        print(f"$ kill -9 {victim.process.pid}    # {led}", flush=True)
+        print(f"$ kill -9 {victim.process.pid}    # the leader of the three replicas", flush=True)
         victim.process.kill()
         victim.process.wait()
-
-        step("The same proxy goes on, and nothing is lost")
         start = time.monotonic()
-        console.run("c.increment()")
+        console.run("alice.add(100)")
         took = time.monotonic() - start
-        console.run("c.getvalue()", "c.close()")
-        print(f"The first call after the death took {took * 1000:.0f} ms.")
-        survivor = next(address for address in ADDRESSES if address != led)
-        show("status", "-b", survivor)
+        console.run("db.close()")
+        print(f"The first call after the kill took {took * 1000:.0f} ms.")
 
-        step("Stop the rest")
+        step("See the new leader")
+        survivor = next(replica for replica in replicas if replica is not victim)
+        show("status", "-b", survivor.address)
+
+        step("Stop the other replicas")
     print(
         f"""
 {BOLD}Try next{PLAIN}
   source target/demo/venv/bin/activate
-  concoord replica -o {COUNTER} -a 127.0.0.1 -p 14000
-  concoord call increment          # in another terminal
-  concoord status
-  less docs/guide/class.md         # a class of your own, replicated
+  python savings.py         # after you have saved the script of the README
+  less docs/tutorial.md     # a class of your own, in a folder and on three replicas
 
 This build is not optimized, and lacks `concoord dev`, the gateway, DNS and etcd's API.
 `pip install .` builds all of ConCoord."""

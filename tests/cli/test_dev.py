@@ -51,18 +51,30 @@ def run_examples(examples: list[str], dev: Dev, variables: dict) -> None:
     assert (failed, attempted > 0) == (0, True)
 
 
-@pytest.mark.default_ports
+def run_in_new_python(folder: Path, *examples: str) -> None:
+    (folder / "examples.txt").write_text("".join(examples))
+    subprocess.run([sys.executable, "-B", "-m", "doctest", "examples.txt"], cwd=folder, check=True)
+
+
 @pytest.mark.pages
 def test_tutorial_works_as_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(tmp_path)
     source, new_method = blocks(TUTORIAL, "python")
-    *before, failover, changed = blocks(TUTORIAL, "pycon")
+    first_calls, changed, locked, moved, failover = blocks(TUTORIAL, "pycon")
+    start, restore = (block.split()[2:] for block in blocks(TUTORIAL, "console"))
     file = tmp_path / "invoices.py"
     file.write_text(source)
+    run_in_new_python(tmp_path, first_calls)
+    source = f"{source}\n{new_method}"
+    file.write_text(source)
+    run_in_new_python(tmp_path, changed, locked)
+
     variables = {}
-    with Dev(tmp_path, "invoices", ports=()) as dev:
-        run_examples(before, dev, variables)
-        assert dev.ask("GET", "objects/Invoices")["state"] == "2 issued, 0 unsent"
+    with Dev(tmp_path, *start[1:]) as dev:
+        restore[restore.index("127.0.0.1:14000")] = dev.bootstrap.split(",")[0]
+        subprocess.run([*CONCOORD, *restore], cwd=tmp_path, check=True)
+        run_examples([moved], dev, variables)
+        assert dev.ask("GET", "objects/Invoices")["state"] == "3 issued, 1 unsent"
 
         threading.Timer(1, dev.ask, ["POST", f"members/{dev.leader()}/kill"]).start()
         run_examples([failover], dev, variables)
@@ -71,11 +83,8 @@ def test_tutorial_works_as_written(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
         file.write_text(f"{source}\n    def mistake(")
         until(lambda: "still run the old version" in dev.log())
-        file.write_text(f"{source}\n{new_method}".replace("del self", "print(7); del self"))
+        file.write_text(source.replace("del self", "print(7); del self"))
         until(lambda: "now run the new version" in dev.log())
-        variables["db"].close()
-        del sys.modules["invoices"]
-        run_examples([changed], dev, variables)
         variables["invoices"].mark_sent(3)
         until(lambda: re.search(r"\[\d+].* 7\n", dev.log()))
         variables["db"].close()

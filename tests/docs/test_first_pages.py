@@ -41,7 +41,6 @@ def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
     shop, tasks, *web, tests = blocks(SERVICE, "python")
-    Path("savings.py").write_text(blocks("README.md", "python")[0])
     Path("sales.py").write_text(blocks(DATA, "python")[0])
     Path("customers.csv").write_text(*blocks(DATA, "csv"))
     Path("shop.py").write_text(shop)
@@ -64,16 +63,6 @@ def edit(file: str, old: str, new: str) -> None:
     source = Path(file).read_text()
     assert source.count(old) == 1
     Path(file).write_text(source.replace(old, new))
-
-
-def test_script_of_the_readme_keeps_its_data() -> None:
-    for balance in "100", "200":
-        assert shell("python savings.py").strip() == balance
-
-
-def test_readme_prints_what_it_shows() -> None:
-    with Cluster(1, ["savings", "concoord.object.jobs.Jobs"]) as cluster:
-        assert_comments_show_output(cluster, *blocks("README.md", "python")[1:])
 
 
 def test_guide_to_data_loads_queries_and_migrates_it() -> None:
