@@ -93,8 +93,8 @@ def test_example_of_the_guide_runs(dev):
     [example] = blocks("docs/guide/etcd.md", "python")
     names = {}
     exec(example.replace("127.0.0.1:14000", dev.bootstrap), names)
-    with contextlib.closing(names["keys"]) as keys:
-        assert keys.get("/config/mode") == b"safe"
+    with contextlib.closing(names["db"]):
+        assert names["keys"].get("/config/mode") == b"safe"
 
 
 def test_export_history_console_and_backup_have_the_keys(dev, tmp_path):

@@ -170,7 +170,8 @@ def test_second_celery_beat_starts_when_the_first_one_has_died(reader):
 
 def test_guide_on_jobs_charges_once_and_mails_after_three_days(reader):
     page = "guide/jobs"
-    for block, file in enumerate(["billing.py", "start.py", "test_billing.py"]):
+    reader.replacements["./data"] = reader.cluster.address
+    for block, file in (0, "billing.py"), (1, "start.py"), (-1, "test_billing.py"):
         reader.save(page, block, file)
     worker = reader.start(reader.command(page, "python"))
     reader.run("python start.py")
