@@ -96,7 +96,7 @@ def test_dev_hosts_the_classes_of_the_references(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
         for page in "schedule", "rate-limiter":
             code = "\n".join(blocks(f"docs/reference/objects/{page}.md", "python"))
-            code = code.replace("127.0.0.1:14000", dev.bootstrap)
+            code = code.replace("./data", dev.bootstrap)
             subprocess.run([sys.executable, "-c", code], check=True)
         with Jobs(dev.bootstrap) as jobs:
             assert jobs.start("task").status() == "ready"

@@ -1,0 +1,101 @@
+"""Runs the examples of the references of jobs, built-in objects, `concoord check` and Tooz."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from typing import TYPE_CHECKING
+
+import pytest
+from support.dev import CONCOORD
+from support.pages import blocks, run
+
+from concoord.exception import FatalJobError
+from concoord.proxy.jobs import Job, Jobs
+from concoord.testing import COUNTER, LocalJobs
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+pytestmark = pytest.mark.pages
+
+# On a slow machine, a trial replay would mistake a delay for a pause in the task.
+PATIENT_TRIAL_REPLAYS = """
+from concoord._jobs import trial_replay
+trial_replay.IDLE_SECONDS = trial_replay.PATIENCE_SECONDS = 60
+"""
+
+
+@pytest.fixture(autouse=True)
+def _enter_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("page", ["jobs", "locks", "data", "schedule", "rate-limiter"])
+def test_examples_print_their_comments_in_order(tmp_path: Path, page: str) -> None:
+    program = "\n".join(blocks(f"docs/reference/objects/{page}.md", "python"))
+    file = tmp_path / "example.py"
+    file.write_text(PATIENT_TRIAL_REPLAYS + program)
+    output = subprocess.check_output([sys.executable, file], text=True)
+    lines = iter(output.splitlines())
+    comments = re.findall(r"print\(.*\)  # (.*)", program)
+    assert comments
+    for comment in comments:
+        # An explanation may follow the output.
+        assert any(f"{comment},".startswith(f"{it},") for it in lines), (comment, output)
+
+
+@pytest.mark.parametrize(
+    ("raised", "runs_again"),
+    [
+        ("same", True),
+        ("from", True),
+        ("in handler", True),
+        ("fatal", False),
+        ("unrelated", False),
+    ],
+)
+def test_stored_failure_is_forgotten_as_the_table_says(raised: str, *, runs_again: bool) -> None:
+    jobs, calls = Jobs("127.0.0.1:14000"), []
+
+    def ship() -> None:
+        calls.append("ship")
+        raise ConnectionError
+
+    @jobs.task(max_attempts=1)
+    def task(job: Job) -> None:
+        try:
+            job.step("ship", ship)
+        except ConnectionError as error:
+            job.step("notify", lambda: None)
+            if raised == "same":
+                raise
+            if raised == "in handler":
+                raise ValueError  # noqa: B904 - the case under test
+            if raised != "unrelated":
+                raise (FatalJobError if raised == "fatal" else ValueError)("failed") from error
+        raise ValueError
+
+    with LocalJobs(jobs) as local:
+        handle = task.start()
+        local.run()
+        assert handle.retry()
+        local.run()
+    assert len(calls) == 1 + runs_again
+
+
+def test_check_prints_what_its_page_shows(tmp_path: Path) -> None:
+    page = "docs/reference/check.md"
+    (tmp_path / "shop.py").write_text(blocks(page, "python")[0])
+    command, _, shown = blocks(page, "console")[0].partition("\n")
+    words = [*CONCOORD, *command.split()[2:]]
+    ended = subprocess.run(words, check=False, stdout=subprocess.PIPE, text=True)
+    assert (ended.returncode, ended.stdout) == (14, shown)
+
+
+def test_tooz_example_holds_its_lock(tmp_path: Path) -> None:
+    pytest.importorskip("tooz")
+    examples = blocks("docs/reference/tooz.md", "python")
+    assert run(examples, COUNTER, tmp_path / "example.py") == "one at a time\n"
