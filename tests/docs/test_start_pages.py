@@ -1,4 +1,4 @@
-"""Runs the examples of the README, the demo, the concepts, the cheat sheet and `examples/README.md`.
+"""Runs the demo, and the examples of the READMEs, the installation and the cheat sheet.
 
 `tests/cli/test_dev.py` runs the tutorial, and `test_first_pages.py` the guides that follow it.
 """
@@ -6,13 +6,14 @@
 from __future__ import annotations
 
 import re
+import shlex
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 from support.dev import Dev
-from support.pages import ADDRESSES, assert_comments_show, blocks, run
+from support.pages import ADDRESSES, assert_comments_show, blocks
 from support.paths import CONCOORD, ROOT
 from support.waiting import until
 
@@ -55,7 +56,36 @@ def test_demo_prints_the_lines_of_the_readme() -> None:
     assert re.search(pattern, python(ROOT / "scripts/lib/demo.py"))
 
 
-def test_program_of_the_examples_calls_the_bank(tmp_path: Path) -> None:
+@pytest.mark.cluster
+def test_program_of_the_examples_calls_the_bank() -> None:
     examples = blocks("examples/README.md", "python")
-    output = run(examples, "concoord.object.bank.Bank", tmp_path / "example.py")
-    assert_comments_show(examples, output)
+    assert_comments_show(examples, python("-c", *examples))
+
+
+def run_commands(block: str) -> list[str]:
+    """Run each line of a block of commands. Return their outputs."""
+    programs = {"concoord": CONCOORD, "python": [sys.executable]}
+    lines = [shlex.split(line)[1:] for line in block.splitlines()]
+    return [subprocess.check_output([*programs[it[0]], *it[1:]], text=True) for it in lines]
+
+
+@pytest.mark.cluster
+def test_check_of_the_installation_prints_the_version_and_zero() -> None:
+    version, count = run_commands(blocks("docs/install.md", "console")[-1])
+    assert (version.split()[0], count) == ("concoord", "0\n")
+
+
+def test_page_on_installation_lists_each_extra() -> None:
+    extras = (ROOT / "pyproject.toml").read_text().partition("optional-dependencies]\n")[2]
+    declared = re.findall(r"(?m)^(\w+) = ", extras.partition("\n\n")[0])
+    listed = re.findall(r"(?m)^\| `(\w+)` ", (ROOT / "docs/install.md").read_text())
+    assert sorted(listed) == sorted(declared)
+
+
+@pytest.mark.cluster
+def test_code_and_commands_of_the_cheat_sheet_work() -> None:
+    bank, *examples = blocks("docs/cheat-sheet.md", "python")
+    Path("bank.py").write_text(bank)
+    assert_comments_show(examples, python("-c", "\n".join(examples)))
+    names, state, _, balance, *_ = run_commands(*blocks("docs/cheat-sheet.md", "console"))
+    assert ("ada" in names, "ada@example.org" in state, balance) == (True, True, "77\n")
