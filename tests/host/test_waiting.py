@@ -313,7 +313,8 @@ def test_exception_of_a_timer_does_not_affect_other_calls() -> None:
 
 @pytest.mark.pages
 def test_example_in_the_documentation_works(tmp_path: Path) -> None:
-    source = blocks("docs/reference/classes.md", "python")[1]
+    examples = blocks("docs/reference/waiting.md", "python")
+    (source,) = (it for it in examples if "class Mailbox" in it)
     (tmp_path / "mailbox.py").write_text(source)
     with WorkerProcess("mailbox.Mailbox", folder=tmp_path) as worker:
         takes = [by(session, "take") for session in (1, 2, 3, 4)]
