@@ -1,4 +1,4 @@
-"""Runs the commands of the guides that grow a folder, go back to a time, and replace a host."""
+"""Runs the commands of the guides that grow a folder, restore a cluster, and replace a host."""
 
 from __future__ import annotations
 
@@ -29,6 +29,7 @@ pytestmark = [pytest.mark.pages, pytest.mark.cluster]
 PRODUCTION = "docs/guide/production.md"
 ARCHIVE = "docs/guide/archive.md"
 MEMBERS = "docs/guide/members.md"
+MONITOR = "docs/guide/monitor.md"
 
 RINGING_SHOP = SHOP + "    def ring(self): concoord.emit('ring')\n"
 
@@ -212,6 +213,40 @@ def test_cluster_goes_back_to_a_time_and_undoes_that(hosts: Hosts):
     hosts.shell(re.sub(r"before-restore-\w+", saved, undo))
     assert hosts.call("show") == ["good", "bad"]
     assert hosts.call("later") is None
+
+
+@pytest.mark.parametrize("are_disks_lost", [False, True])
+def test_new_cluster_starts_from_the_archive(hosts: Hosts, are_disks_lost: bool):
+    def on_host(n: int, command: str) -> None:
+        address, port = hosts.addresses[n].split(":")
+        command = command.replace("-a 10.0.0.1 -p 14000", f"-a {address} -p {port}")
+        hosts.shell(command.replace("/var/lib/concoord", str(n)).replace("14:05", before))
+
+    hosts.start_as_in_guide(0, 1, 2)
+    hosts.call("add", "tea")
+    show = "concoord objects show shop.Cart ada --state --backup $ARCHIVE || true"
+    hosts.until(lambda: "tea" in hosts.shell(show))
+    before = f"'{datetime.now(timezone.utc):%F %T.%f} UTC'"
+    for n in range(3):
+        hosts.kill(n)
+
+    if are_disks_lost:
+        for n in range(3):
+            shutil.rmtree(hosts.folder / str(n))
+        (restore,) = commands(ARCHIVE, "Restore after the loss of all hosts")
+        on_host(0, restore)
+    else:
+        restore, rebuild = commands(ARCHIVE, "Start a new cluster on the same hosts")
+        for n, command in enumerate([restore, rebuild, rebuild]):
+            on_host(n, command)
+        assert len(list(hosts.folder.glob("*/replaced-*"))) == 3
+    hosts.start_as_in_guide(0)
+    hosts.start_as_in_guide(1, 2)
+
+    assert sorted(hosts.member_ids()) == hosts.addresses[:3]
+    assert hosts.call("add", "jam") == 2
+    (reset,) = commands(MONITOR, "The cluster's time is ahead")
+    hosts.shell(reset)
 
 
 def test_host_is_replaced_at_its_address_and_at_another_one(hosts: Hosts):

@@ -1,0 +1,194 @@
+"""Runs the examples of the guides to operating a cluster.
+
+`test_restore_guides.py` runs the commands that replace a host or all data of a cluster.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import socket
+import subprocess
+import sys
+from datetime import datetime, timezone
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import httpx
+import pytest
+from support.needs import require
+from support.pages import assert_comments_show, blocks, run
+from support.waiting import until
+
+from concoord.testing import COUNTER
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+pytestmark = [pytest.mark.pages, pytest.mark.cluster]
+
+ARCHIVE = "docs/guide/archive.md"
+DATA = "docs/guide/data.md"
+ERASE = "docs/guide/erase.md"
+MONITOR = "docs/guide/monitor.md"
+PRODUCTION = "docs/guide/production.md"
+QUOTAS = "docs/guide/quotas.md"
+SECURITY = "docs/security.md"
+SERVICE = "docs/guide/service.md"
+SLOW = "docs/guide/slow.md"
+
+
+@pytest.fixture(autouse=True)
+def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+
+
+def commands(page: str, words: str) -> str:
+    """Return the commands of the only block that contains these words, without their output."""
+    (block,) = (block for block in blocks(page, "console") if words in block)
+    return "\n".join(re.findall(r"(?m)^\$ (.*)", block.replace("\\\n", "")))
+
+
+def shell(script: str) -> str:
+    output = subprocess.check_output(["bash", "-eo", "pipefail", "-c", script], text=True)
+    print(script, output, sep="\n")
+    return output
+
+
+def edit(file: str, old: str, new: str) -> None:
+    source = Path(file).read_text()
+    assert source.count(old) == 1
+    Path(file).write_text(source.replace(old, new))
+
+
+@contextlib.contextmanager
+def running(command: str) -> Iterator[None]:
+    with subprocess.Popen(["bash", "-c", f"exec env {command}"]) as process:
+        try:
+            yield
+        finally:
+            process.terminate()
+
+
+def free_ports(count: int) -> list[int]:
+    with contextlib.ExitStack() as stack:
+        taken = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [each.getsockname()[1] for each in taken]
+
+
+def answers(url: str) -> bool:
+    try:
+        return httpx.get(url, trust_env=False).is_success
+    except httpx.TransportError:
+        return False
+
+
+@pytest.fixture
+def web(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[httpx.Client]:
+    """Start three replicas, a job worker and the web server by the commands of the guide."""
+    require("curl", "jq")
+    shop, tasks, *handlers, _ = blocks(SERVICE, "python")
+    Path("shop.py").write_text(shop)
+    Path("tasks.py").write_text(tasks)
+    Path("web.py").write_text("\n".join(handlers))
+    web_port, *ports = free_ports(4)
+    monkeypatch.setenv("CLUSTER", ",".join(f"127.0.0.1:{port}" for port in ports))
+    monkeypatch.setenv("ARCHIVE", str(tmp_path / "archive"))
+    replica = commands(PRODUCTION, "concoord replica").replace("0.0.0.0:9400", "127.0.0.1:0")
+    worker, server = commands(PRODUCTION, "uvicorn").splitlines()
+    with contextlib.ExitStack() as stack:
+        for port in ports:
+            command = replica.replace("14000", str(port)).replace("/var/lib/", f"{port}-")
+            stack.enter_context(running(f"{command} --archive-interval 1s"))
+        until(lambda: all(answers(f"http://127.0.0.1:{port}/readyz") for port in ports))
+        shell(commands(PRODUCTION, "key client"))
+        stack.enter_context(running(worker))
+        stack.enter_context(running(f"{server} --port {web_port}"))
+        url = f"http://127.0.0.1:{web_port}"
+        until(lambda: answers(f"{url}/docs"))
+        yield stack.enter_context(httpx.Client(base_url=url, timeout=30, trust_env=False))
+
+
+@pytest.mark.long
+def test_service_is_deployed_blocked_and_repaired(web: httpx.Client) -> None:
+    def order() -> dict:
+        return web.get("/customers/ada/orders").json()["orders"][0]
+
+    shell(commands(SERVICE, "curl").replace("localhost:8000", f"127.0.0.1:{web.base_url.port}"))
+    until(lambda: order()["status"] == "paid")
+    name = order()["id"]
+    with web.stream("GET", "/products/tea/live", headers={"Last-Event-ID": "0"}) as live:
+        assert 'data: {"stock": 8}' in live.iter_lines()
+    assert web.get("/products/coffee").status_code == 404
+    assert web.get("/customers/ada/orders?after=wrong").status_code == 422
+
+    status = commands(PRODUCTION, "health: survives")
+    until(lambda: shell(status).startswith("health: survives the failure of any one replica"))
+    assert "payments" in shell(commands(MONITOR, "concoord status"))
+    assert "shop.Order.confirm" in shell(commands(SLOW, "concoord top"))
+    shell(commands(ARCHIVE, "archive verify"))
+    shell(commands(ARCHIVE, "snapshot save"))
+    shell(commands(QUOTAS, "--memory-quota"))
+    shell(commands(QUOTAS, "--events"))
+    shell(commands(ERASE, "--events-keep"))
+    quotas = shell(commands(QUOTAS, "USED"))
+    assert [size for size in ("50.0 GiB", "4.0 GiB", "128.0 MiB") if size not in quotas] == []
+
+    show = f"concoord objects show Order {name} --state"
+    edit("shop.py", "    id: str\n", '    id: str\n    currency: str = "EUR"\n')
+    shell(commands(PRODUCTION, "--rehearse"))
+    assert "EUR" in shell(f"{show} -b $CLUSTER")
+    shell(commands(PRODUCTION, "--rollback"))
+    assert "EUR" not in shell(f"{show} -b $CLUSTER")
+
+    discount = "def discount(self):\n        self.data.cents = 0\n"
+    edit("shop.py", "offer.stock\n", "offer.stock\n        self.tags = []\n")
+    edit("shop.py", "def mark_paid", f"{discount}    def mark_paid")
+    shell(commands(PRODUCTION, "--rehearse"))
+
+    shell(commands(SLOW, "calls block"))
+    assert web.post(f"/orders/{name}/confirm").status_code == 503
+    shell(commands(SLOW, "calls unblock"))
+    assert web.post(f"/orders/{name}/confirm").status_code == 200
+
+    until(lambda: "paid" in shell(f"{show} --backup $ARCHIVE"))
+    before = f"'{datetime.now(timezone.utc):%F %T} UTC'"
+    shell(f"concoord call --class Order --name {name} discount -b $CLUSTER")
+    assert order()["cents"] == 0
+    for words in "objects history", "objects restore", "objects show":
+        shell(commands(ARCHIVE, words).replace("14:05", before).replace("a17", name))
+    assert (order()["cents"], order()["status"]) == (900, "paid")
+
+    shell(commands(SECURITY, "--expires"))
+    shell("concoord objects -b $CLUSTER --key web.token")
+    shell(commands(SECURITY, "key revoke"))
+    until(lambda: "revoked" in shell("concoord objects -b $CLUSTER --key web.token 2>&1 || true"))
+
+
+def test_data_of_a_folder_is_shown_exported_and_erased() -> None:
+    require("jq")
+    Path("bank.py").write_text(blocks("docs/guide/transactions.md", "python")[0])
+    examples = blocks(DATA, "python")
+    output = subprocess.check_output([sys.executable, "-B", "-c", "\n".join(examples)], text=True)
+    assert_comments_show(examples, output)
+
+    page = "".join(blocks(DATA, "console"))
+    for words in "--state -b", "--path":
+        command = commands(DATA, words)
+        assert f"$ {command}\n{shell(command)}" in page
+    assert "transfer('bob', 30)" in shell(commands(DATA, "objects history"))
+    assert shell(commands(DATA, "all.jsonl")).splitlines()[-1] == "100"
+    assert '"alice"' in shell(commands(DATA, "monday.backup"))
+
+    shell(commands(ERASE, "--erase").replace("User ada", "Account alice"))
+    assert "alice" not in shell("concoord export -b ./data")
+    assert "transfer('bob', 30)" not in shell("concoord objects history Account -b ./data")
+
+
+@pytest.mark.parametrize("page", ["docs/guide/compose.md", "docs/guide/kubernetes.md"])
+def test_programs_of_the_guides_to_containers_run(page: str, tmp_path: Path) -> None:
+    shell("concoord key show >/dev/null; concoord key client web --call '*' -o web.token")
+    assert run(blocks(page, "python"), COUNTER, tmp_path / "example.py") == "1\n"
