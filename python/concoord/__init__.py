@@ -1,10 +1,38 @@
-"""Replicated objects: live, linearizable, fault-tolerant copies of an ordinary class.
+"""`concoord.open` stores ordinary Python objects in a folder, or on several replicas.
 
->>> from concoord.proxy.counter import Counter
->>> c = Counter("127.0.0.1:14000, 127.0.0.1:14001")
->>> c.increment()
->>> c.getvalue()
-1
+Write a class in a module, here `shop.py`:
+
+>>> import concoord
+>>> @concoord.atomic
+... class Account:
+...     def __init__(self):
+...         self.balance = 0
+...
+...     def deposit(self, amount):
+...         self.balance += amount
+...         return self.balance
+
+Open a folder, get an object by its class and its name, and call its methods:
+
+>>> from shop import Account
+>>> db = concoord.open("./data", Account)
+>>> db.get(Account, "alice").deposit(50)
+50
+>>> db.get(Account, "alice").balance
+50
+
+The object outlives the program. For a cluster that survives the failure of a host, pass the
+addresses of its replicas instead: `concoord.open("db1:14000,db2:14000,db3:14000")`.
+
+Each of these names has its own `help`. In the examples there, `db` is the result of `open`.
+
+- `concoord.open`: folders, addresses and changed code.
+- `concoord.Session`: `db.get`, searches, transactions, batches and queues of jobs.
+- `concoord.atomic`, `concoord.readonly`, `concoord.Index`: what a class can declare.
+- `concoord.get`, `concoord.call_later`, `concoord.emit`: what a method can call.
+- `concoord.exception`: each error, and whether the failed call had an effect.
+- `concoord.aio`: the same interface for asyncio.
+- `concoord.testing`: objects without a cluster, and clusters for tests.
 """
 
 import atexit

@@ -573,7 +573,17 @@ def run(arguments: list[str], python: str, /) -> int:
     """Run the command line. Return its exit code."""
 
 def encode(value: Any, /) -> bytes:
-    """Return the bytes of a value as messages contain them. An object can store these unread."""
+    """Return the bytes with which ConCoord sends a value.
+
+    >>> data = concoord.encode({"cents": 1200})
+    >>> concoord.decode(data)
+    {'cents': 1200}
+
+    An object can store these bytes unread, so the replicas don't need the class of the value.
+
+    Raises:
+        TypeError: The value can't be sent.
+    """
 
 def encode_quietly(value: Any, /) -> bytes:
     """As `encode`, without its warning of a time that loses the name of its zone."""
@@ -602,4 +612,11 @@ def decode_event(encoded: bytes, /) -> Any:
     """Decode the value of an event, as the result of a call would be."""
 
 def decode(encoded: bytes, /) -> Any:
-    """Decode what `encode` has returned. This imports no module of the program."""
+    """Return the value for bytes from `concoord.encode`.
+
+    >>> concoord.decode(concoord.encode([1, "two"]))
+    [1, 'two']
+
+    This function imports no module of your program. An instance of a class that the program has not
+    imported becomes a stand-in, such as a `standin.Record`.
+    """

@@ -1,12 +1,13 @@
-"""The exceptions of ConCoord.
+"""The module `concoord.exception` has the exceptions of ConCoord.
 
-All errors derive from `ConcoordError`, and from the matching built-in exception if there is one.
-An error that leaves changes of its call in place is also a `PartlyRunError`.
+Each error derives from `ConcoordError`, and from the matching built-in exception if there is one.
+The class of an error tells you whether the failed call had an effect. One rule comes first: an
+error that is also a `PartlyRunError` may have left changes, whatever its other class says.
 
-If a method raises an exception on the replicas, the caller gets an exception of the same class if
-the class is built-in or imported here. Otherwise it gets a `RemoteError` that is also derived from
-the nearest built-in class. So `except ValueError` catches an exception whose class is derived from
-`ValueError`.
+If your own method raises an exception, the caller gets an exception of the same class, provided
+that the class is built in or the caller has imported it. Otherwise the caller gets a `RemoteError`
+that also derives from the nearest built-in class. So `except ValueError` catches each exception
+whose class derives from `ValueError`.
 """
 
 from __future__ import annotations
@@ -63,102 +64,199 @@ __all__ = [
 
 
 class ConcoordError(Exception):
-    """The base class of all errors between a proxy and its object."""
+    """The base class of all errors between a proxy and its object.
+
+    Effect: The subclass tells whether the call has run.
+
+    Remedy: Catch a subclass where you can handle its cause. Catch this class to report any failure
+    of ConCoord, for example as the status 503 of a web service.
+    """
 
 
 class ConcoordWarning(UserWarning):
-    """A call has run, but probably not as intended, for example with a key of the wrong type."""
+    """A call has run, but probably not as you intended, for example with a key of the wrong type.
+
+    Effect: The call has run.
+
+    Remedy: Correct what the message names. To find such calls in tests, turn the warning into an
+    exception with `warnings.simplefilter("error", ConcoordWarning)`. The option `-W error` alone
+    does not do that.
+    """
 
 
 class PartlyRunError(Exception):
-    """The method has begun, and what it has changed stays. Don't simply repeat the call.
+    """A second base class of an error that has occurred after the method had begun.
 
-    This is a second base class of the error, which keeps its own class and message. It overrides
-    what that class promises, so catch it first. Only an atomic method or a transaction is undone.
+    The error keeps its own class and its message. For example, a method that is not atomic has met
+    the error halfway, or the result of a method can't be sent.
+
+    Effect: What the method has changed stays, whatever the other class of the error promises.
+
+    Remedy: Catch this class before the other classes, and read the object before you repeat the
+    call. Use `concoord.atomic`, so that an exception in a method undoes the method.
     """
 
 
 class BootstrapError(ConcoordError, ValueError):
-    """The bootstrap contains no addresses. Write it as `"host:port, host:port"`."""
+    """The text that should have the addresses of replicas contains no valid address.
+
+    >>> concoord.open("data/shop")
+    Traceback (most recent call last):
+    concoord.exception.BootstrapError: ...
+
+    Effect: Nothing was sent.
+
+    Remedy: Write addresses as `"host:port,host:port"`. Begin the path of a folder with `.`, `/` or
+    `~`.
+    """
 
 
 class FolderError(ConcoordError):
-    """`concoord.open` can't use the folder, or can't install the classes in it."""
+    """`concoord.open` can't use the folder, or can't install your classes in it.
+
+    Calls raise this error, too, if their folder was deleted or replaced while it was open.
+
+    Effect: A refused upgrade leaves the folder unchanged.
+
+    Remedy: Follow the message, which names the reason and the next step.
+    """
 
 
 class UnreachableError(ConcoordError, ConnectionError):
-    """No replica could be reached. The call was not executed."""
+    """No replica could be reached.
+
+    Effect: The call has not run.
+
+    Remedy: Repeat the call later. If the error persists, check the addresses, and run
+    `concoord status`.
+    """
 
 
 class CallTimeoutError(ConcoordError, TimeoutError):
-    """No reply arrived in time. The call may or may not have taken effect."""
+    """No reply arrived within the timeout of the session.
+
+    Effect: Unknown. The call may have run or not.
+
+    Remedy: Read the object to learn the outcome, or repeat the call if it is safe to repeat. A
+    repeated call is a new call, so both calls may take effect.
+    """
 
 
 class OverloadedError(CallTimeoutError):
-    """The cluster had no time for the call within its timeout. It has not run, and never will."""
+    """The cluster had too many other calls to run this call within its timeout.
+
+    Effect: The call has not run, and never will.
+
+    Remedy: Repeat the call after a pause. `concoord top` shows which methods take the time.
+    """
 
 
 class SessionExpiredError(ConcoordError, ConnectionError):
-    """The cluster expired the session, because it did not hear from the client for too long.
+    """The cluster has ended the session, because it did not hear from the program for too long.
 
-    The call that raises this may or may not have taken effect. The next call opens a new session.
+    Effect: Unknown. The call may have run or not. The locks of the session are released.
+
+    Remedy: Treat the call as after a `CallTimeoutError`, and acquire your locks again. The next
+    call opens a new session by itself.
     """
 
 
 class RefusedError(ConcoordError):
-    """The call or request was refused. It has no effect, unless this is a `PartlyRunError`.
+    """The cluster has refused the call, for example because the object has another class.
 
-    For example, the object may have another class.
+    Effect: None, unless the error is also a `PartlyRunError`.
+
+    Remedy: Correct what the message names. The subclasses stand for the usual reasons.
     """
 
 
 class AccessDeniedError(RefusedError):
-    """The client has no valid key or token, or its token does not allow the call.
+    """The program has no valid key or token, or its token does not allow the call.
 
-    The message names the identity that was used, and the command that creates a suitable token.
+    Effect: The call has not run.
+
+    Remedy: Give the program a token with the missing right. The message names the identity that the
+    program has used, and the command that creates a suitable token.
     """
 
 
 class NoSuchMethodError(RefusedError, AttributeError):
-    """The object has no public method of that name."""
+    """The object has no public method of that name.
+
+    Effect: The call has not run.
+
+    Remedy: Check the name. If you have just added the method, install the new code with
+    `concoord upgrade`. Clients can't call a method with `concoord.internal`.
+    """
 
 
 class FenceError(RefusedError):
-    """The fencing token that guards the call is no longer valid. The call was not executed.
+    """A call through `concoord.guarded_by` came after its lock was released or lost.
 
-    This protects the data of the current holder from delayed calls of an earlier one.
+    The refusal protects the data of the present holder from the delayed calls of an earlier holder.
+
+    Effect: The call has not run.
+
+    Remedy: Stop the work that the lock has protected. To continue, acquire the lock again, create a
+    new guarded proxy, and read the data again.
     """
 
 
 class QuotaError(RefusedError):
-    """The cluster holds more than a quota allows, and the call may add data. It was not executed.
+    """The cluster holds more data than a quota allows, and the call might add data.
 
-    The same call works again when data was deleted, or when `concoord quota` has raised the quota.
+    Effect: The call has not run.
+
+    Remedy: Remove data, or raise the quota with `concoord quota`. Then repeat the call.
     """
 
 
 class ConflictError(ConcoordError):
     """An edit, or a `compare_and_set` in a transaction, has not found the expected value.
 
-    The edit or the transaction has no effect. Read the value again, and repeat it.
+    >>> concoord.edit(db.get(Order, 1), {"cents": 0}, expect={"cents": 999})
+    Traceback (most recent call last):
+    concoord.exception.ConflictError: ...
+
+    Effect: None. The whole edit or transaction was undone.
+
+    Remedy: Read the value again, and repeat the edit or the transaction with that value.
     """
 
 
 class TransactionError(ConcoordError, RuntimeError):
-    """A call can't be part of the transaction or batch, or its result was used too early."""
+    """A call can't be part of a transaction or a batch, or its result was used too early.
+
+    >>> with db.transaction():
+    ...     if db.get(Account, "alice").deposit(50) > 100:
+    ...         print("rich")
+    Traceback (most recent call last):
+    concoord.exception.TransactionError: ...
+
+    Effect: If the error ends the block of a transaction, none of its calls runs. In a batch, the
+    calls that were already sent stay in effect.
+
+    Remedy: Move the call out of the block, and read results from `results` after the block. If one
+    call depends on the result of another, make both calls in an atomic method.
+    """
 
 
 class LockLost(ConcoordError):  # noqa: N818 - an event rather than an error
-    """The caller no longer holds the lock. Another caller may hold it already.
+    """The caller no longer holds its lock. Another caller may hold the lock already.
 
-    `reason` is one of:
+    The attribute `reason` is one of these strings:
 
-    - `"session ended"`: the cluster expired the session, or the client closed it.
-    - `"released"`: another client released or reinitialized the object.
-    - `"given up"`: the caller cancelled a call that would have acquired the lock again, such as
+    - `"session ended"`: the cluster has expired the session, or the program has closed it.
+    - `"released"`: another client has released or reinitialized the lock.
+    - `"given up"`: the caller has cancelled a call that would have acquired the lock again, such as
       `wait` of a condition.
     - `"release unanswered"`: the release got no reply in time. The cluster still applies it.
-    - `"forked"`: the parent process holds it.
+    - `"forked"`: the parent process holds the lock.
+
+    Effect: The work that the caller has done since the loss was not protected by the lock.
+
+    Remedy: Stop that work, and acquire the lock again. Protect writes with `concoord.guarded_by`,
+    so that they are refused after a loss.
     """
 
     def __init__(self, message: str = "", reason: str = "") -> None:
@@ -173,13 +271,29 @@ class LockLost(ConcoordError):  # noqa: N818 - an event rather than an error
 
 
 class LimitError(ConcoordError, ValueError):
-    """The object exists, and was created with another limit."""
+    """A `Semaphore` or a similar object exists, and was created with another limit.
+
+    >>> from concoord.proxy import Semaphore
+    >>> printers = db.get(Semaphore, "printers", value=2)
+    >>> db.get(Semaphore, "printers", value=3)
+    Traceback (most recent call last):
+    concoord.exception.LimitError: ...
+
+    Effect: None. The object keeps its limit.
+
+    Remedy: Pass the same limit in all programs, or omit the limit to use the object as it is.
+    """
 
 
 class RateLimitedError(ConcoordError):
-    """A `RateLimiter` did not grant the request within its timeout.
+    """A `RateLimiter` can't grant the request within its timeout.
 
-    `retry_after` is the number of seconds after which it would, unless other requests come first.
+    The attribute `retry_after` has the seconds after which the limiter would grant the request,
+    unless other requests come first. `RateLimiter.acquire` has an example.
+
+    Effect: The request has used no units.
+
+    Remedy: Try again after `retry_after`, or pass a longer `timeout`.
     """
 
     def __init__(self, message: str = "", retry_after: float = 0) -> None:
@@ -189,73 +303,192 @@ class RateLimitedError(ConcoordError):
 
 
 class NoSuchJobError(ConcoordError, LookupError):
-    """The queue has no job with that id. A finished job may have been deleted."""
+    """The queue has no job with that id. A finished job may have been deleted.
+
+    >>> jobs.handle("unknown").status()
+    Traceback (most recent call last):
+    concoord.exception.NoSuchJobError: ...
+
+    Effect: None.
+
+    Remedy: Check the id and the name of the queue. To keep finished jobs longer, call
+    `Jobs.keep_finished`.
+    """
 
 
 class JobFailedError(ConcoordError):
-    """The job is dead, so it has no result. The message contains its last error."""
+    """You have asked for the result of a dead job. The message contains the job's last error.
+
+    Effect: The job has ended. The steps that it has completed stay in effect.
+
+    Remedy: Correct the cause, and run the job again with `Handle.retry` or `concoord jobs retry`.
+    """
 
 
 class JobCancelledError(ConcoordError):
-    """The job was cancelled, so it has no result."""
+    """You have asked for the result of a job that was cancelled.
+
+    >>> handle = invoice.start("bob")
+    >>> handle.cancel()
+    True
+    >>> handle.result()
+    Traceback (most recent call last):
+    concoord.exception.JobCancelledError: ...
+
+    Effect: The job has ended. The steps that it has completed stay in effect.
+
+    Remedy: If you still need the result, run the job again with `Handle.retry`.
+    """
 
 
 class FatalJobError(ConcoordError):
-    """Another attempt would not help. If a task raises this, its job is dead at once."""
+    """Raise this error in a task if another attempt would not help.
+
+    >>> from concoord.exception import FatalJobError
+    >>> @jobs.task
+    ... def charge(job, card):
+    ...     raise FatalJobError(f"the card {card} has expired")
+    >>> with LocalJobs(jobs) as local:
+    ...     handle = charge.start("4242")
+    ...     local.run()
+    ...     handle.status()
+    'dead'
+
+    Effect: The job is dead at once, whatever attempts it has left.
+
+    Remedy: Correct the cause, and run the job again with `Handle.retry`.
+    """
 
 
 class JobInterrupted(BaseException):
-    """Ends a task whose job sleeps or waits, or is no longer held by this worker. Let it pass."""
+    """Ends the run of a task whose job sleeps or waits, or has left this worker.
+
+    Effect: The job keeps its stored steps. Unless the job has ended, a worker continues it later.
+
+    Remedy: Let this exception pass. `except Exception` does not catch it. If you catch
+    `BaseException` in a task, raise the exception again.
+    """
 
 
 class CallCancelledError(RefusedError):
-    """The call was cancelled. It was not executed, or it no longer waits."""
+    """The program has cancelled the call.
+
+    Effect: The call has not run, or it no longer waits.
+
+    Remedy: Repeat the call if you still need it.
+    """
 
 
 class NoHistoryError(RefusedError):
-    """The replica keeps no history: it runs with `--history 0`, or the cluster has release 2.0."""
+    """The replica keeps no history: it runs with `--history 0`, or the cluster has release 2.0.
+
+    Effect: None. Reading the history changes nothing.
+
+    Remedy: Start the replicas of a current release without `--history 0`. The history begins at
+    that start.
+    """
 
 
 class HistoryLostError(ConcoordError, LookupError):
-    """The replica lacks records that a loop over the history should get. The loop can continue."""
+    """A loop over the history has reached a gap: the replica lacks some of the records.
+
+    Effect: None. The loop will not get the missing records.
+
+    Remedy: Continue the same loop to read the records after the gap. To keep more records, give the
+    replicas a greater `--history`.
+    """
 
 
 class WatchLostError(ConcoordError, LookupError):
-    """The watch missed changes. Read the object and watch it again."""
+    """A watch from `Proxy.watch` has missed changes, for example because it has fallen behind.
+
+    Effect: The watch has ended.
+
+    Remedy: Start a new watch, and then read the object again. Or use `concoord.events`, whose
+    reader can continue from its position.
+    """
 
 
 class EventsLostError(ConcoordError, LookupError):
     """The cluster no longer has all events after the reader's position, or never had that position.
 
-    Start a reader without a position, and then read the object again.
+    Effect: None. The reader can't get the missing events.
+
+    Remedy: Start a reader without a position, and then read the object again. To keep more events,
+    use `concoord quota --events`.
     """
 
 
 class KeyspaceError(ConcoordError, ValueError):
-    """A `Keyspace` has refused a call, and has not changed."""
+    """A `Keyspace`, the object behind etcd's API, has refused a call.
+
+    Effect: The keyspace has not changed.
+
+    Remedy: Correct what the message names.
+    """
 
 
 class CompactedError(KeyspaceError):
-    """A `Keyspace` no longer has the revision. Read the present keys, and continue from there."""
+    """A `Keyspace` no longer has the revision that the call asks for.
+
+    Effect: The keyspace has not changed.
+
+    Remedy: Read the present keys, and continue from their revision.
+    """
 
 
 class ObjectCrashedError(RefusedError):
-    """The call was skipped: it crashed Python or never ended, or its method is blocked.
+    """The cluster has skipped the call, because it crashed Python or never ended, or is blocked.
 
-    A method that calls a blocked one gets this error, too. So does each call of an object that
+    A method that calls a blocked method gets this error, too. So does each call of an object that
     can't be loaded.
+
+    Effect: None, unless the error is also a `PartlyRunError`.
+
+    Remedy: `concoord calls list` shows the methods that are blocked, or have hung or crashed.
+    Correct the method, install it with `concoord upgrade`, and end a block with
+    `concoord calls unblock`. For an object that can't be loaded, the message has the reason.
     """
 
 
 class DuplicateError(ConcoordError, ValueError):
-    """Another object has the same key in a unique index. The call was undone."""
+    """The call would give an object a key that another object has in a unique `Index`.
+
+    >>> from concoord.exception import DuplicateError
+    >>> @concoord.atomic
+    ... class User:
+    ...     by_email = concoord.Index("email", unique=True)
+    ...
+    ...     def __init__(self, email):
+    ...         self.email = email
+    >>> db = LocalObjects(User)
+    >>> _ = db.get(User, 1, email="ada@example.com")
+    >>> try:
+    ...     db.get(User, 2, email="ada@example.com")
+    ... except DuplicateError as error:
+    ...     print(error.index)
+    by_email
+
+    Effect: None. The call was undone.
+
+    Remedy: Choose another value, or find the object that has the key with `Session.one`.
+    """
 
     index = ""
     """The name of the index, such as `by_email`."""
 
 
 class BrokenReferenceError(ConcoordError, ValueError):
-    """The call would leave an object that refers to a missing one. It was undone."""
+    """The call would leave an object that refers to a missing object.
+
+    The call has named a parent that does not exist in an `Index` with `references`, or has removed
+    a parent that still has children.
+
+    Effect: None. The call was undone.
+
+    Remedy: Create the parent before its children, and remove the children before their parent. With
+    `on_remove="cascade"`, the removal of a parent removes its children.
+    """
 
     index = ""
     """The name of the index with that reference, such as `by_author`. It is empty if the name of a
@@ -263,37 +496,87 @@ class BrokenReferenceError(ConcoordError, ValueError):
 
 
 class NoSuchObjectError(ConcoordError, LookupError):
-    """The object does not exist, and its class needs `concoord.create`."""
+    """The object does not exist, and the call can't create it.
+
+    >>> db.get(Order, 99).cents
+    Traceback (most recent call last):
+    concoord.exception.NoSuchObjectError: ...
+
+    A call can't create an object whose constructor needs arguments, or whose class has
+    `__concoord_explicit__ = True`. An edit never creates an object.
+
+    Effect: The call has not run.
+
+    Remedy: Check the name, or create the object first with `concoord.create`.
+    """
 
 
 class ObjectRemovedError(ConcoordError, LookupError):
-    """The object was removed while the call waited for it."""
+    """The object was removed while the call waited at it, for example for a lock.
+
+    Effect: The call no longer waits, and has not got what it waited for.
+
+    Remedy: Give up, or repeat the call. The repeated call uses a new object of the same name.
+    """
 
 
 class TooLargeError(RefusedError, ValueError):
-    """The arguments of the call are too large, or a transaction exceeds a limit."""
+    """The arguments of the call are too large, or a transaction or a search exceeds a limit.
+
+    Effect: None, unless the error is also a `PartlyRunError`.
+
+    Remedy: Split the work into several calls. The message names the limit. If the calls of a
+    transaction need not be atomic, use `Session.batch`.
+    """
 
 
 class ResultTooLargeError(ConcoordError, ValueError, PartlyRunError):
-    """The result is too large for a reply. The call was executed."""
+    """The result of the call is too large for a reply.
+
+    Effect: The call has run, and its changes stay.
+
+    Remedy: Let the method return its result in parts. Repeat the call only if it is safe to repeat.
+    """
 
 
 class ClosedError(ConcoordError, ValueError):
-    """The proxy is closed."""
+    """The proxy or its session is closed.
+
+    >>> with concoord.open("./data", shop) as db:
+    ...     alice = db.get(Account, "alice")
+    >>> alice.deposit(50)
+    Traceback (most recent call last):
+    concoord.exception.ClosedError: ...
+
+    Effect: A call that began after the close has not run. A call that was under way may have run or
+    not.
+
+    Remedy: Keep the session open for as long as you use its proxies, or open a new session.
+    """
 
 
 class NonDeterministicError(ConcoordError, RuntimeError):
-    """A method of a replicated object tried something that has another result on each replica.
+    """A method has tried something that would have another result on each replica.
 
     Examples are writing a file, opening a socket, and starting a process or a thread.
+
+    Effect: The method has run up to that point. An atomic method is undone, and the changes of any
+    other method stay.
+
+    Remedy: Do that work in the calling program, or in a job that the method starts with
+    `concoord.start_job`. `concoord check` finds such code before it runs.
     """
 
 
 class BlockingReturn(Exception):  # noqa: N818 - the name of the first ConCoord
-    """Raised by a method of a replicated object to make its caller wait.
+    """Raise this exception in a method to make its caller wait.
 
-    The call waits until another call wakes it with `concoord.wake` or `UnblockingReturn`. It then
-    returns `returnvalue`, unless the other call passes another value.
+    `concoord.wake` has an example. The call waits until another call wakes it, with `concoord.wake`
+    or `UnblockingReturn`. The call then returns `returnvalue`, unless the other call passes another
+    value.
+
+    Effect: The changes of the method stay, even if the method is atomic. The object serves other
+    calls during the wait.
     """
 
     def __init__(self, returnvalue: Any = None) -> None:
@@ -303,11 +586,15 @@ class BlockingReturn(Exception):  # noqa: N818 - the name of the first ConCoord
 
 
 class UnblockingReturn(Exception):  # noqa: N818 - as above
-    """Raised by a method of a replicated object to return and to wake other calls.
+    """Raise this exception in a method to return `returnvalue` and to wake waiting calls.
 
-    The keys of `unblockeddict` are the commands of the calls to wake. If the value is `True`, the
-    call returns the value of its `BlockingReturn`. If it is an exception, the call raises it. The
-    call returns any other value. Commands that no longer wait are ignored.
+    `concoord.wake` wakes a call without ending the method.
+
+    The keys of `unblockeddict` are the commands of the calls to wake. If the value of a key is
+    `True`, the woken call returns the value of its `BlockingReturn`. If the value is an exception,
+    the woken call raises it. The woken call returns any other value.
+
+    Effect: The method returns normally. Commands that no longer wait are ignored.
     """
 
     def __init__(
@@ -320,10 +607,16 @@ class UnblockingReturn(Exception):  # noqa: N818 - as above
 
 
 class RemoteError(ConcoordError):
-    """An exception whose class this program has not imported.
+    """A method has raised an exception whose class this program has not imported.
 
-    It has the `args` and the attributes of the original, and is derived from the same built-in
-    classes. `str()` returns the name of the original class and the message.
+    The error has the `args` and the attributes of the original exception, and derives from the same
+    built-in classes. `str()` returns the name of the original class and the message.
+
+    Effect: The method has run up to the exception. An atomic method is undone, and the changes of
+    any other method stay.
+
+    Remedy: Import the module of the exception's class before the call, and you get that class. Or
+    catch the built-in base class.
     """
 
     module: str

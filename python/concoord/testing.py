@@ -1,14 +1,12 @@
-"""Clusters for tests: real replicas on this host that a test can kill, pause and partition.
+"""Tools for tests: objects and jobs in the test's own process, and clusters on this host.
 
->>> from concoord.proxy.counter import Counter
->>> from concoord.testing import Cluster
->>> with Cluster(3) as cluster, Counter(cluster.address) as counter:
-...     cluster.leader.kill()
-...     counter.increment()
+`LocalObjects` and `LocalJobs` need no replica, so use them for most tests. A `Cluster` has real
+replicas, which a test can kill, pause and partition.
 
-With pytest, the fixture `concoord_cluster` is a cluster of three replicas.
-`concoord_cluster_of(Booking)` starts a cluster for your own class. Both stop at the end of the
-test.
+With pytest, the fixture `concoord_cluster` is a `Cluster` of three replicas with the built-in
+classes. The fixture `concoord_cluster_of` is a function that starts a cluster for your own classes,
+as in `concoord_cluster_of(Account, durable=True)`. Both fixtures stop their clusters at the end of
+the test.
 """
 
 from __future__ import annotations
@@ -67,7 +65,23 @@ _POLL_SECONDS = 0.05
 
 
 class Replica:
-    """A replica of a `Cluster`: a process with its own address."""
+    """One replica of a `Cluster`: a process with its own address.
+
+    >>> from concoord.testing import Cluster
+    >>> with Cluster(1, durable=True) as cluster:
+    ...     replica = cluster.replicas[0]
+    ...     replica.pause()
+    ...     replica.resume()
+    ...     replica.kill()
+    ...     print(replica.alive)
+    ...     replica.restart()
+    ...     print(replica.alive, "Traceback" in replica.log)
+    ...     replica.stop()
+    False
+    True False
+
+    The attribute `address` has the host and the port of the replica.
+    """
 
     def __init__(self, cluster: Cluster, host: str, port: int, files: Path) -> None:
         """Store the address and the folder. `Cluster` starts the process."""
@@ -86,7 +100,7 @@ class Replica:
 
     @property
     def alive(self) -> bool:
-        """Whether the process exists. It may be paused."""
+        """Whether the process exists. A paused process is alive, too."""
         return self._process is not None and self._process.poll() is None
 
     def kill(self) -> None:
@@ -95,7 +109,7 @@ class Replica:
         self._end()
 
     def stop(self) -> None:
-        """Stop the replica, and wait for its end. It leaves the cluster, unless it is durable."""
+        """Stop the replica, and wait for its end. Without `durable`, it leaves the cluster."""
         self._signal(signal.SIGTERM)
         self._signal(signal.SIGCONT)
         self._end()
@@ -109,11 +123,11 @@ class Replica:
         self._signal(signal.SIGCONT)
 
     def restart(self) -> None:
-        """Start the replica again at its address, and wait until it serves.
+        """Start the replica again at its address, and wait until it serves calls.
 
-        If it is alive, this kills it first. Without `durable`, the replica starts without its
-        state, and gets it from the others. If a majority is dead, use `Cluster.restart` instead: a
-        single replica would wait for the others.
+        A replica that is alive is killed first. Without `durable`, the replica starts without its
+        data, and gets the data from the other replicas. If a majority is dead, use
+        `Cluster.restart` instead, because a single replica would wait for the others.
         """
         if self.alive:
             self.kill()
@@ -181,13 +195,26 @@ class Replica:
 
 
 class Cluster:
-    """A cluster of replicas, as processes on this host.
+    """A cluster of replicas for a test, as processes on this host.
 
-    The `with` statement starts the replicas. Each has its own loopback address, if the system has
-    several. The end of the block kills them.
+    >>> from concoord.testing import Cluster
+    >>> with Cluster(3, shop) as cluster, concoord.open(cluster.address) as db:
+    ...     alice = db.get(Account, "alice")
+    ...     alice.deposit(50)
+    ...     cluster.advance(days=1)
+    ...     len(cluster.status()["members"])
+    ...     cluster.leader.kill()
+    ...     alice.deposit(50)
+    50
+    3
+    100
+
+    The `with` statement starts the replicas, and the end of the block kills them. The list
+    `replicas` has a `Replica` for each process. Each replica has its own loopback address, if the
+    system has several.
 
     The start also runs `concoord check` on your classes. Its findings appear in the summary of
-    pytest, or else on standard error. They raise no exception and no warning.
+    pytest, or else on standard error. The findings raise no exception and no warning.
     """
 
     def __init__(
@@ -200,16 +227,20 @@ class Cluster:
         options: Sequence[str] = (),
         timeout: Duration = 30,
     ) -> None:
-        """Configure a cluster of `size` replicas that host `object`.
+        """Configure the cluster.
 
-        `object` is a class, a module, the name of one, or a list of several. The replicas can
-        import what this process can import. All built-in classes are available, too.
-
-        - `durable`: the replicas persist their state, and have it again after a `restart`.
-        - `separate_hosts`: a replica can't detect that the process of another one has ended, as if
-          they ran on separate hosts. So the last of two replicas does not continue alone.
-        - `options`: further arguments of `concoord replica`.
-        - `timeout`: operations that take longer raise `TimeoutError`.
+        Args:
+            size: The number of replicas.
+            object: What the replicas host: a class, a module, the name of either, or a list of
+                these. The replicas can import what this process can import. All built-in classes
+                are available, too.
+            durable: Whether the replicas write their data to disk, and have it again after a
+                restart.
+            separate_hosts: Whether a replica is unable to detect that the process of another
+                replica has ended, as on separate hosts. The last of two replicas then does not
+                continue alone.
+            options: Further arguments of `concoord replica`, such as `["--quota", "1GiB"]`.
+            timeout: The `Duration` after which an operation of the cluster raises `TimeoutError`.
         """
         check_type("size", size, SupportsIndex, "the number of replicas")
         if size < 1:
@@ -240,12 +271,12 @@ class Cluster:
 
     @property
     def address(self) -> str:
-        """The addresses of all replicas, for proxies and for the option `-b` of `concoord`."""
+        """The addresses of all replicas, for `concoord.open` and for the option `-b`."""
         return ",".join(replica.address for replica in self.replicas)
 
     @property
     def leader(self) -> Replica:
-        """The current leader. Reading this waits until the cluster has a leader."""
+        """The `Replica` that leads now. Reading this property waits until there is a leader."""
         end = time.monotonic() + self.timeout
         while time.monotonic() < end:
             for replica in self.replicas:
@@ -256,7 +287,11 @@ class Cluster:
         raise TimeoutError(message)
 
     def status(self, replica: Replica | None = None) -> dict[str, Any]:
-        """Return the output of `concoord status --json`, of one replica or of any that is alive."""
+        """Return the output of `concoord status --json` as a dict.
+
+        Args:
+            replica: The replica to ask. By default, any replica that is alive answers.
+        """
         check_type("replica", replica, Replica | None, "one of cluster.replicas")
         address = replica.address if replica else self.address
         command = [*_PROGRAM, "status", "--json", "-b", address]
@@ -267,9 +302,13 @@ class Cluster:
         return status
 
     def restart(self) -> None:
-        """Kill all replicas, start them again, and wait until all of them serve.
+        """Kill all replicas, start them again, and wait until all of them serve calls.
 
-        Durable replicas have their state again. Others form a new, empty cluster, which
+        >>> from concoord.testing import Cluster
+        >>> with Cluster(1, durable=True) as cluster:
+        ...     cluster.restart()
+
+        Durable replicas have their data again. Other replicas form a new, empty cluster, which
         existing proxies refuse.
         """
         for replica in self.replicas:
@@ -285,9 +324,18 @@ class Cluster:
     ) -> None:
         """Move the time of the cluster forward at once, as in `advance("1h30m")`.
 
-        Leases, timeouts, timers and schedules behave as if that time had passed.
-        Sessions do not end: they expire by the real time for which a client is silent. The clock of
-        this process does not change. The cluster must be able to serve calls.
+        Leases, timeouts, timers and schedules behave as if that time had passed. Sessions do not
+        end, because they expire by the real time for which a client is silent. The clock of this
+        process does not change. The cluster must be able to serve calls.
+
+        Args:
+            seconds: The step, as a `Duration`.
+            minutes: The step in minutes.
+            hours: The step in hours.
+            days: The step in days.
+
+        Raises:
+            ValueError: The step is negative.
         """
         step = with_units(seconds, {"days": days, "hours": hours, "minutes": minutes})
         if step < datetime.timedelta(0):
@@ -302,11 +350,18 @@ class Cluster:
             counter.increment(0)
 
     def partition(self, *groups: Iterable[int]) -> None:
-        """Drop all packets between groups of replicas, as in `partition([0], [1, 2])`.
+        """Drop all packets between groups of replicas, until `Cluster.heal`.
 
-        Replicas that are in no group reach all others. Clients reach every replica. This replaces
-        an earlier partition. It needs root and the command `nft`, and raises `PermissionError`
-        without them.
+        >>> cluster.partition([0], [1, 2])  # doctest: +SKIP
+
+        A replica that is in no group reaches all other replicas. Clients reach every replica. A new
+        partition replaces an earlier partition.
+
+        Args:
+            *groups: Lists of positions in `replicas`.
+
+        Raises:
+            PermissionError: The test does not run as root, or the command `nft` is missing.
         """
         for group in groups:
             check_type("each group", group, Iterable, "a list of indexes, such as [1, 2]")
@@ -317,7 +372,10 @@ class Cluster:
         _nft(_rules(self._nft_table, sides))
 
     def heal(self) -> None:
-        """End the partition."""
+        """End the partition, if there is one.
+
+        >>> cluster.heal()  # doctest: +SKIP
+        """
         if self._nft_table:
             _nft(f"delete table ip {self._nft_table}")
             self._nft_table = ""

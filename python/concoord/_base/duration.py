@@ -16,7 +16,15 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 Duration: TypeAlias = float | datetime.timedelta | str
-"""A number of seconds, a `timedelta`, or text such as `"250ms"`, `"10s"`, `"1h30m"` or `"2d"`."""
+"""The type of each parameter that takes a length of time.
+
+>>> from datetime import timedelta
+>>> for timeout in 90, timedelta(seconds=90), "1m30s":
+...     concoord.open("./data", shop, timeout=timeout).close()
+
+A duration is a number of seconds, a `timedelta`, or text such as `"250ms"`, `"10s"`, `"1h30m"` or
+`"2d"`.
+"""
 
 _UNITS_MS = {
     "ms": 1,

@@ -26,26 +26,44 @@ class Each(NamedTuple):
 def each(attribute: str, /) -> Each:
     """Index an object once for each distinct item in one of its lists, tuples or sets.
 
-    >>> by_tag = concoord.Index(concoord.each("tags"), "created")
+    >>> @concoord.atomic
+    ... class Article:
+    ...     by_tag = concoord.Index(concoord.each("tags"))
+    ...
+    ...     def __init__(self, tags):
+    ...         self.tags = tags
+    >>> db = LocalObjects(Article)
+    >>> _ = db.get(Article, "brewing", tags=["tea", "water"])
+    >>> [row.name for row in db.find(Article.by_tag, "tea")]
+    ['brewing']
+
+    Args:
+        attribute: The name of the attribute. Its collection may have up to 1,000 items.
+
+    Returns:
+        A value to pass to `Index` in place of the name of an attribute.
     """
     check_type("the attribute of each", attribute, str, "its name, as a str")
     return Each(attribute)
 
 
 class Index:
-    """Finds the objects of a hosted class by the values of their attributes.
+    """Lets searches find the objects of a class by the values of their attributes.
 
-    >>> class Order:
-    ...     by_number = concoord.Index("number", unique=True)
-    ...     by_customer = concoord.Index("customer", "data.created", references=Customer)
+    >>> @concoord.atomic
+    ... class User:
+    ...     by_email = concoord.Index("email", unique=True)
+    ...
+    ...     def __init__(self, email):
+    ...         self.email = email
+    >>> db = LocalObjects(User)
+    >>> _ = db.get(User, "ada", email="ada@example.com")
+    >>> concoord.object_name(db.one(User.by_email, "ada@example.com"))
+    'ada'
 
-    A call that would give a second object the key of a `unique` index is undone, and raises
-    `DuplicateError`. An object with `None` in one of the attributes is left out of the index,
-    unless `keep_none` is set.
-
-    `references` makes the index a foreign key: its first attribute must be `None` or the name of an
-    object of that class, the parent. `on_remove` says what happens if a parent with children is
-    removed. `"refuse"` refuses the removal, and `"cascade"` removes the children, too.
+    Declare an index in the body of a class, and search it with `Session.find` or `Session.one`. The
+    values of the indexed attributes are the key of an object. ConCoord updates the index when a
+    method of the object ends.
     """
 
     def __init__(
@@ -58,9 +76,27 @@ class Index:
         references: type | str | None = None,
         on_remove: Literal["refuse", "cascade"] = "refuse",
     ) -> None:
-        """Take the names of the stored attributes to index.
+        """Declare an index over one or several stored attributes.
 
-        A dotted name, such as `"data.created"`, refers to a nested attribute or to a dict key.
+        Args:
+            attribute: The name of the first attribute. A dotted name, such as `"data.created"`,
+                leads to a nested attribute or to a dict key. One attribute of an index may be a
+                `concoord.each`.
+            *further: The names of further attributes. They sort the objects that have equal first
+                attributes.
+            unique: Whether each key may belong to only one object. A call that would give the key
+                to a second object is undone, and raises `DuplicateError`.
+            keep_none: Whether to index an object that has `None` in one of the attributes. By
+                default, the index leaves that object out.
+            references: A class, or its name, which makes the index a foreign key. The first
+                attribute must then be `None` or the name of an object of that class, the parent. A
+                call that names a missing parent is undone, and raises `BrokenReferenceError`.
+            on_remove: What happens when you remove a parent that has children. `"refuse"` refuses
+                the removal, and `"cascade"` removes the children, too.
+
+        Raises:
+            ValueError: A name is invalid, two attributes use `each`, or `"cascade"` lacks
+                `references`.
         """
         given = attribute, *further
         self.attributes = tuple(it.attribute if isinstance(it, Each) else it for it in given)

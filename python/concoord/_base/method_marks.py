@@ -15,20 +15,50 @@ F = TypeVar("F", bound="Callable[..., Any]")
 
 
 def readonly(method: F) -> F:
-    """Mark a method that does not change the object, so that its calls need not be logged.
+    """Mark a method that does not change its object.
 
-    If a marked method changes the object nevertheless, the replicas diverge. Clusters of
-    `concoord.testing` detect this: the call raises `NonDeterministicError`.
+    >>> @concoord.atomic
+    ... class Cart:
+    ...     def __init__(self):
+    ...         self.prices = [3, 4]
+    ...
+    ...     @concoord.readonly
+    ...     def total(self):
+    ...         return sum(self.prices)
+    >>> LocalObjects(Cart).get(Cart, "ada").total()
+    7
+
+    A call of a read-only method is faster than other calls, because the replicas don't write it to
+    their log. The call creates no object, and the right `--read` is enough for it. For a property,
+    put the decorator below `@property`.
+
+    If a read-only method changes its object nevertheless, the copies on the replicas diverge. A
+    `Cluster` of `concoord.testing` detects that mistake: the call raises `NonDeterministicError`.
     """
     setattr(method, READ_ONLY, True)
     return method
 
 
 def internal(method: F) -> F:
-    """Mark a method that only other hosted objects may call, through `concoord.get`.
+    """Mark a method that only other objects may call, through `concoord.get`.
 
-    For clients it does not exist, whatever rights their tokens have. Neither does a method that
-    overrides it.
+    >>> @concoord.atomic
+    ... class Stock:
+    ...     @concoord.internal
+    ...     def reserve(self):
+    ...         return "reserved"
+    >>> @concoord.atomic
+    ... class Cart:
+    ...     def buy(self):
+    ...         return concoord.get(Stock, "tea").reserve()
+    >>> LocalObjects(Stock, Cart).get(Cart, "ada").buy()
+    'reserved'
+
+    For clients, the method does not exist, whatever rights their tokens have. A method that
+    overrides an internal method is internal, too.
+
+    Raises:
+        TypeError: The decorator was put on a class.
     """
     if isinstance(method, type):
         message = "concoord.internal needs a method, not a class"

@@ -21,8 +21,25 @@ LISTED = "__concoord_migrations__"
 def migration(number: int) -> Callable[[F], F]:
     """Mark a method as a migration, which an upgrade runs once for each existing object.
 
-    Migrations run in the order of their numbers. Clients can't call them. A new object needs no
-    migration, so it counts as having run all migrations of its class.
+    >>> @concoord.atomic
+    ... class Product:
+    ...     def __init__(self):
+    ...         self.cents = 0  # the earlier code had self.dollars
+    ...
+    ...     @concoord.migration(1)
+    ...     def use_cents(self):
+    ...         self.cents = round(self.dollars * 100)
+    ...         del self.dollars
+
+    Clients can't call a migration. A new object needs no migration, so it counts as having run all
+    migrations of its class.
+
+    Args:
+        number: The number of the migration, from 1. Migrations run in the order of their numbers.
+
+    Raises:
+        TypeError: `number` is no int, or the decorated function is no plain method of a class.
+        ValueError: `number` is out of range.
     """
     if type(number) is not int:
         raise TypeError("concoord.migration needs a number, as in @concoord.migration(1)")

@@ -113,9 +113,17 @@ class AnyOf:
 
 
 class Row(NamedTuple):
-    """One result of a search: an object that was found in an index or in its class."""
+    """One result of a search: an object that was found in an index or in its class.
+
+    >>> first, second = db.find(Order.by_customer, "bob")
+    >>> first.name, first.key
+    ('2', ('bob', 500))
+    >>> [row.name for row in db.find(Order.by_customer, "bob", after=first.cursor)]
+    ['3']
+    """
 
     name: str
+    """The name of the object, as `Session.get` takes it."""
     key: tuple[Any, ...]
     """The object's value for each attribute of the index. In a search of a class, `(name,)`."""
     result: Any
@@ -125,7 +133,13 @@ class Row(NamedTuple):
 
 
 class FieldsRow(NamedTuple):
-    """One result of a search with `fields=`. The first four fields are those of `Row`."""
+    """One result of a search with `fields=`.
+
+    >>> [row.fields for row in db.find(Order.by_customer, "ada", fields=True)]
+    [{'customer': 'ada', 'cents': 1200}]
+
+    The attributes `name`, `key`, `result` and `cursor` are the same as in a `Row`.
+    """
 
     name: str
     key: tuple[Any, ...]

@@ -17,10 +17,18 @@ F = TypeVar("F", bound="Callable[..., Any]")
 def unrecorded(target: F) -> F:
     """Keep the arguments, results and exception texts of a method out of the history.
 
-    The history still shows which client called it, and when. The mark also covers what the method
-    calls through `concoord.get`, and methods that override it. On a class, it marks all methods.
+    >>> @concoord.atomic
+    ... class User:
+    ...     @concoord.unrecorded
+    ...     def set_secret(self, secret):
+    ...         self.secret = secret
 
-    Clients that `watch` the object get the name of the method, without arguments.
+    The history still shows which client has called the method, and when. The mark also covers the
+    calls that the method makes through `concoord.get`, and the methods that override it. Clients
+    that `watch` the object get the name of the method, without its arguments.
+
+    Args:
+        target: A method, or a class to mark all its methods.
     """
     UNRECORDED.put_on(target)
     return target

@@ -37,7 +37,19 @@ if TYPE_CHECKING:
 
 
 class Watch:
-    """The changes of an object, for `async for`. `await` it to wait until the watch has begun."""
+    """The result of `aio.Proxy.watch`: the changes of an object, for `async for`.
+
+    >>> async def main():
+    ...     alice = concoord.aio.proxy_for(Account)(session=db, name="alice")
+    ...     changes = await alice.watch()
+    ...     await alice.deposit(50)
+    ...     print(await anext(changes))
+    ...     await changes.aclose()
+    >>> asyncio.run(main())
+    ('deposit', (50,), {})
+
+    Await the watch itself to wait until it has begun.
+    """
 
     __slots__ = ("_changes", "_end", "begun")
 
@@ -95,7 +107,16 @@ async def _changes(
 
 
 class Proxy(BaseProxy):
-    """A proxy of a replicated object. `await` each of its methods."""
+    """The base class of the proxies in `concoord.aio`. Await each method of the object.
+
+    >>> from concoord.aio import Counter
+    >>> async def main():
+    ...     async with Counter("127.0.0.1:14000", name="awaited visits") as visits:
+    ...         await visits.increment()
+    ...         return await visits.getvalue()
+    >>> asyncio.run(main())
+    1
+    """
 
     __slots__ = ("_starting_watch",)
 
@@ -107,12 +128,11 @@ class Proxy(BaseProxy):
         session: Session | Proxy | None = None,
         **arguments: Any,
     ) -> None:
-        """Store the addresses of the replicas. The first call connects to them.
+        """Take the parameters of `Proxy`, but make no call yet.
 
-        `session` is a `Session`, or another proxy of this module whose session this one borrows.
-        Further arguments go to the object's constructor, as in `Semaphore(address, value=2)`. The
-        first call creates the object with them if it does not exist. If it exists with another
-        limit, the call raises `LimitError`.
+        The first call connects to the replicas, and creates the object with `arguments` unless the
+        object exists. If the object exists with another limit, that call raises `LimitError`.
+        `session` may also be another proxy of `concoord.aio`, whose session this proxy borrows.
         """
         self._open_client(bootstrap, timeout, name, session, arguments)
 
@@ -167,10 +187,9 @@ class Proxy(BaseProxy):
         return await call(self._client, method, args, kwargs)
 
     def guarded_by(self, holder: Proxy, token: int | None = None) -> Self:
-        """Return a proxy whose calls run only while this task still holds `holder`.
+        """Return a proxy whose calls run only while this asyncio task still holds a lock.
 
-        With `token`, they run while that fencing token of `holder` is valid, whoever has got it. An
-        object of your own class needs this form.
+        The parameters are those of `Proxy.guarded_by`.
         """
         check_token(token)
         if not isinstance(getattr(holder, "_client", None), Client):
@@ -186,15 +205,11 @@ class Proxy(BaseProxy):
         return self._guarded_copy(holder._client, token)
 
     def watch(self) -> Watch:
-        """Return the changes of the object from now on, in order, for `async for`.
+        """Return an `aio.Watch` with the changes of the object from now on, in order.
 
-        >>> changes = await items.watch()
-        >>> copy = dict(await items.items())
-        >>> async for change in changes: ...
-
-        `await` returns once the watch has begun, so a copy that is read after it misses no change.
-        Without `await`, the watch begins before any later call of this proxy. The changes, and
-        `WatchLostError`, are the same as for `concoord.Proxy.watch`.
+        `await proxy.watch()` returns once the watch has begun, so a copy of the object that you
+        read afterwards misses no change. Without `await`, the watch begins before any later call of
+        this proxy. The changes and the errors are those of `Proxy.watch`.
         """
         watch = Watch(self._client, self._class)
         self._starting_watch = watch.begun
@@ -215,7 +230,7 @@ class Proxy(BaseProxy):
         return parties(await self._described_holders())
 
     async def close(self) -> None:
-        """Close the proxy, as `concoord.Proxy.close` does. A borrowed session stays open."""
+        """Close the proxy, as `Proxy.close` does. A borrowed session stays open."""
         await self._close_proxy()
 
     async def __aenter__(self) -> Self:
@@ -239,10 +254,19 @@ class Proxy(BaseProxy):
 
 
 class Holder(BaseHolder, Proxy):
-    """A proxy of an object that tasks acquire and release.
+    """The proxy of a lock or a similar object that asyncio tasks acquire and release.
 
-    If a task loses its lock, it gets `LockLost` at its next call and at the end of its `async with`
-    block. If a condition's `wait` is cancelled, the task no longer holds the lock.
+    >>> from concoord.aio import Lock
+    >>> async def main():
+    ...     lock = Lock(session=db, name="deploy")
+    ...     async with lock as token:
+    ...         return token == lock.token
+    >>> asyncio.run(main())
+    True
+
+    If a task loses its lock, the task gets `LockLost` at its next call of the proxy, and at the end
+    of its `async with` block. If a condition's `wait` is cancelled, the task no longer holds the
+    lock.
     """
 
     __slots__ = HOLDER_SLOTS

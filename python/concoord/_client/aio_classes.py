@@ -44,7 +44,13 @@ def proxy_for(cls: type[_HasSession | _HasWatch]) -> Any: ...
 @overload
 def proxy_for(cls: type) -> type[AnyProxy]: ...
 def proxy_for(cls: type) -> Any:
-    """Create the asyncio proxy class of a class.
+    """Create a proxy class for asyncio, as `concoord.proxy_for` does for threads.
+
+    >>> AccountProxy = concoord.aio.proxy_for(Account)
+    >>> async def main():
+    ...     return await AccountProxy(session=db, name="alice").deposit(50)
+    >>> asyncio.run(main())
+    50
 
     Type checkers find a missing `await`. They know the methods of the class only in a proxy that
     `concoord object --aio` has written.

@@ -91,7 +91,19 @@ class Attribute:
 
 
 class AwaitedProxy(BaseObjectProxy, Generic[T_co]):
-    """The proxy of an object, for asyncio. `await` its method calls and its attributes."""
+    """The proxy that `aio.Session.get` returns. Await its method calls and its attributes.
+
+    >>> async def main():
+    ...     with concoord.aio.open("./data", shop) as db:
+    ...         alice = db.get(Account, "alice")
+    ...         await alice.deposit(50)
+    ...         return await alice.balance
+    >>> asyncio.run(main())
+    50
+
+    Python can't await `len`, `in`, `bool` or an assignment. Name the operator instead, as in
+    `await cart.__setitem__(0, "tea")`.
+    """
 
     __slots__ = ()
 
@@ -170,7 +182,20 @@ def call(
 ) -> Coroutine[Any, Any, R]:
     """Call a method through a proxy, so that type checkers can check its arguments and result.
 
-    >>> await concoord.aio.call(cart, Cart.add, "tea")
+    >>> async def main():
+    ...     with concoord.aio.open("./data", shop) as db:
+    ...         return await concoord.aio.call(db.get(Account, "alice"), Account.deposit, 50)
+    >>> asyncio.run(main())
+    50
+
+    Args:
+        proxy: A result of `aio.Session.get`.
+        method: The method, as an attribute of its class.
+        *args: The positional arguments of the method.
+        **kwargs: The keyword arguments of the method.
+
+    Returns:
+        A coroutine with the result of the method.
     """
     sent: Coroutine[Any, Any, R] = getattr(proxy, method.__name__)(*args, **kwargs)
     return sent

@@ -43,9 +43,10 @@ class BaseHolder(BaseProxy):
         on_lost: Callable[[], object] | None = None,
         **arguments: Any,
     ) -> None:
-        """Take the arguments of `Proxy`.
+        """Take the parameters of `Proxy`, and a further one.
 
-        If the lock is lost, or may be, another thread calls `on_lost`.
+        `on_lost` is a function without parameters. Another thread calls that function when the lock
+        is lost, or may be lost.
         """
         if on_lost is not None:
             check_callable("on_lost", on_lost)
@@ -106,7 +107,7 @@ class BaseHolder(BaseProxy):
 
     @property
     def lost(self) -> bool:
-        """Whether the lock is lost, or may be: no reply came for the session timeout."""
+        """Whether the lock is lost, or may be, because no reply came for the session timeout."""
         return self._client.lost
 
 

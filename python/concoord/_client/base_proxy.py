@@ -118,7 +118,7 @@ class BaseProxy(Subscriptable):
 
     @property
     def session(self) -> Session:
-        """The session of this proxy. Other proxies may share it."""
+        """The `Session` of this proxy. Other proxies may share the session."""
         return Session._of(self._client)  # noqa: SLF001
 
     def __repr__(self) -> str:

@@ -34,15 +34,30 @@ def edit(
 def edit(
     proxy: object, changes: Mapping[str, object], *, expect: Mapping[str, object] | None = None
 ) -> Any:
-    """Replace stored values of the object of a proxy, all or none. For asyncio, `await` it.
+    """Replace stored values of an object without a method, for example to correct data.
 
-    >>> concoord.edit(invoice, {"status": "paid", "data.cents": 500}, expect={"status": "open"})
+    >>> order = db.get(Order, 1)
+    >>> concoord.edit(order, {"cents": 1100}, expect={"cents": 1200})
+    >>> order.cents
+    1100
 
-    Each key is a path of attributes and dict keys, which must exist and may be private. Unless each
-    path of `expect` has its value, this raises `ConflictError`. Indexes and references are checked
-    as after a method, but no setter or validator runs.
+    An edit replaces all its values or none, and can be part of a transaction. Indexes and
+    references are checked as after a method, but no setter or validator runs. The program needs a
+    folder, the cluster key, or a token with the right `--edit`.
 
-    It needs a folder, the cluster key, or a token with `--edit`. It can be part of a transaction.
+    Args:
+        proxy: The proxy of the object. For a proxy of `concoord.aio`, await the result.
+        changes: The new value for each path. A path such as `"data.cents"` consists of attributes
+            and dict keys. The path must exist, and may name private attributes.
+        expect: The value that each of these paths must have before the edit.
+
+    Raises:
+        ConflictError: A path of `expect` is missing, or has another value.
+        NoSuchObjectError: The object does not exist.
+        LookupError: A path of `changes` does not exist.
+        DuplicateError: Another object has the new key in a unique index.
+        BrokenReferenceError: The object would refer to an object that does not exist.
+        TypeError: The class belongs to ConCoord, as `Lock` and `Jobs` do.
     """
     arguments = {"changes": _as_dict("changes", changes)}
     if expect is not None:

@@ -37,7 +37,15 @@ class _EventFields(NamedTuple):
 
 
 class Event(_EventFields):
-    """Something that an object has published. It unpacks to its position and its value."""
+    """One event that an object has published. An event unpacks to its position and its value.
+
+    >>> reader = db.events(Account)
+    >>> db.get(Account, "alice").deposit(50)
+    50
+    >>> position, value = reader.next()
+    >>> value
+    {'deposited': 50}
+    """
 
     name = ""
     """The name of the object."""
@@ -62,9 +70,10 @@ class _Reader:
 
     @property
     def position(self) -> int:
-        """The position up to which this reader has returned all events, for `after`.
+        """The position up to which this reader has returned all events.
 
-        It also advances while the object publishes nothing.
+        Store the position, and pass it as `after` to continue with a new reader. The position also
+        advances while the object publishes nothing.
         """
         return self._position or 0
 
@@ -126,16 +135,44 @@ def _end_of(timeout: Duration | None) -> float:
 
 
 class Events(_Reader):
-    """The events of an object, for `for`. One thread at a time may read them."""
+    """A reader of events, from `concoord.events` or `Session.events`.
+
+    >>> alice = db.get(Account, "alice")
+    >>> reader = concoord.events(alice)
+    >>> start = reader.position
+    >>> alice.deposit(50)
+    50
+    >>> for event in concoord.events(alice, after=start):
+    ...     print(event.value)
+    ...     break
+    {'deposited': 50}
+    >>> reader.close()
+
+    A `for` loop waits for each next event, and ends only when the reader is closed. One thread at a
+    time may use a reader.
+    """
 
     __slots__ = ()
 
     def next(self, timeout: Duration | None = None) -> Event | None:
-        """Return the next event, or `None` if the object publishes none within `timeout` seconds.
+        """Wait for the next event, and return it.
 
-        With a timeout of 0, it returns `None` only if the reader has the events of all finished
-        calls. While no replica answers, the timeout of the proxy applies instead. After an
-        exception, the reader keeps its position.
+        >>> reader = concoord.events(db.get(Account, "alice"))
+        >>> reader.next(timeout=0) is None
+        True
+
+        After an exception, the reader keeps its position, so you can call `next` again.
+
+        Args:
+            timeout: The longest wait, as a `Duration`. By default, there is no limit. While no
+                replica answers, the timeout of the session applies instead.
+
+        Returns:
+            An `Event`, or `None` if the object publishes no event in time. With a timeout of 0,
+            `None` means that the reader has returned the events of all finished calls.
+
+        Raises:
+            EventsLostError: The cluster has deleted events that the reader has not returned yet.
         """
         end = _end_of(timeout)
         while not self._page and not self._is_closed:
@@ -166,7 +203,7 @@ class Events(_Reader):
         return self._take()
 
     def close(self) -> None:
-        """End the iteration. A thread that waits in it notices that within three seconds."""
+        """End the reader. A thread that waits in the reader notices that within three seconds."""
         self._is_closed = True
 
     def __enter__(self) -> Self:
@@ -179,7 +216,18 @@ class Events(_Reader):
 
 
 class AsyncEvents(_Reader):
-    """The events of an object, for `async for`. A task that is cancelled loses no event."""
+    """A reader of events for `async for`. A task that is cancelled loses no event.
+
+    >>> async def main():
+    ...     with concoord.aio.open("./data", shop) as db:
+    ...         reader = await db.events(Account)
+    ...         await db.get(Account, "alice").deposit(50)
+    ...         event = await reader.next()
+    ...         print(event.value, reader.position >= event.position)
+    ...         await reader.aclose()
+    >>> asyncio.run(main())
+    {'deposited': 50} True
+    """
 
     __slots__ = ()
 
@@ -216,7 +264,7 @@ class AsyncEvents(_Reader):
         return self._take()
 
     async def aclose(self) -> None:
-        """End the iteration. A task that waits in it notices that within three seconds."""
+        """End the reader. A task that waits in the reader notices that within three seconds."""
         self._is_closed = True
 
     async def __aenter__(self) -> Self:

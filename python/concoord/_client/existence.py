@@ -25,12 +25,22 @@ def exists(proxy: Awaited) -> Coroutine[Any, Any, bool]: ...  # type: ignore[ove
 @overload
 def exists(proxy: object) -> bool: ...
 def exists(proxy: object) -> bool | Coroutine[Any, Any, bool]:
-    """Return whether the object of a proxy exists. For a proxy of `concoord.aio`, `await` it.
+    """Return whether an object exists. This function does not create the object.
 
-    This does not create the object. A built-in object in its initial state, such as a free lock or
-    an empty map, does not exist, unless it was created with arguments or with the cluster.
+    >>> concoord.exists(db.get(Order, 1))
+    True
+    >>> concoord.exists(db.get(Order, 99))
+    False
 
-    In an atomic or read-only method, it takes a result of `concoord.get`.
+    A built-in object in its initial state, such as a free lock or an empty map, does not exist,
+    unless it was created with arguments or together with the cluster.
+
+    Args:
+        proxy: The proxy of the object. In an atomic or read-only method, pass a result of
+            `concoord.get`. For a proxy of `concoord.aio`, await the result.
+
+    Raises:
+        TransactionError: The function was called in the block of a transaction.
     """
     refuse_in_transaction("concoord.exists")
     if isinstance(proxy, InProcess):
@@ -45,10 +55,31 @@ def create(proxy: Awaited, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, 
 @overload
 def create(proxy: object, /, *args: Any, **kwargs: Any) -> bool: ...
 def create(proxy: object, /, *args: Any, **kwargs: Any) -> Any:
-    """Create the object of a proxy with the arguments of its constructor. For asyncio, `await` it.
+    """Create an object with the arguments of its constructor, unless the object exists.
 
-    Return False and change nothing if the object exists. In an atomic method, it takes a result of
-    `concoord.get`. A class with `__concoord_explicit__ = True` gets objects in no other way.
+    >>> order = db.get(Order, 4)
+    >>> concoord.create(order, "eve", cents=700)
+    True
+    >>> concoord.create(order, "bob", cents=1)
+    False
+    >>> order.customer
+    'eve'
+
+    A class with `__concoord_explicit__ = True` gets objects only through this function. An
+    exception of the constructor reaches the caller.
+
+    Args:
+        proxy: The proxy of the object. In an atomic method, pass a result of `concoord.get`. For a
+            proxy of `concoord.aio`, await the result.
+        *args: The positional arguments of the constructor.
+        **kwargs: The keyword arguments of the constructor.
+
+    Returns:
+        True if the object is new. False if the object existed, in which case nothing has changed.
+
+    Raises:
+        DuplicateError: Another object has the same key in a unique index.
+        BrokenReferenceError: The new object would refer to an object that does not exist.
     """
     block = open_block()
     if isinstance(proxy, InProcess):
@@ -68,14 +99,35 @@ def remove(proxy: object, *, erase: bool = False, wait: bool = False) -> bool: .
 def remove(
     proxy: object, *, erase: bool = False, wait: bool | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
-    """Remove the object of a proxy, and return whether it existed. For asyncio, `await` it.
+    """Remove an object.
 
-    Calls that wait at the object raise `ObjectRemovedError`. The proxy stays usable: its next call
-    finds a new object. In an atomic method, it takes a result of `concoord.get`.
+    >>> order = db.get(Order, 1)
+    >>> concoord.remove(order)
+    True
+    >>> concoord.exists(order)
+    False
 
-    With `erase`, its events and its history go, too, even if it was removed earlier. That can't be
-    undone. With `wait`, this returns only when a cascade has removed all descendants of the object,
-    even if the object was removed earlier. Neither works in a method, a transaction or a batch.
+    Calls that wait at the object raise `ObjectRemovedError`. The proxy stays usable, and behaves as
+    if the object had never been created.
+
+    `erase` and `wait` also work for an object that was removed earlier. Neither option works in a
+    method, a transaction or a batch.
+
+    Args:
+        proxy: The proxy of the object. In an atomic method, pass a result of `concoord.get`. For a
+            proxy of `concoord.aio`, await the result.
+        erase: Whether to delete the events and the history of the object, too. You can't undo an
+            erasure.
+        wait: Whether to return only after an index with `on_remove="cascade"` has removed all
+            descendants of the object.
+
+    Returns:
+        Whether the object existed.
+
+    Raises:
+        BrokenReferenceError: Other objects refer to the object through an index with
+            `on_remove="refuse"`.
+        RefusedError: The method `__concoord_removing__` of the object has refused the removal.
     """
     if erase:
         refuse_in_block("concoord.remove(erase=True)")

@@ -13,10 +13,33 @@ T = TypeVar("T")
 
 
 def guarded_by(proxy: T, holder: object, token: int | None = None) -> T:
-    """Return a proxy of the same object whose calls run only while the lock `holder` is held.
+    """Return a proxy whose calls run only while the caller still holds a lock.
 
-    This does what `Proxy.guarded_by` does, but for all kinds of proxies. The proxies of
-    `Session.get` need this function, because they have no methods besides the object's methods.
+    >>> from concoord.proxy import Lock
+    >>> lock = db.get(Lock, "payroll")
+    >>> with lock:
+    ...     alice = concoord.guarded_by(db.get(Account, "alice"), lock)
+    ...     alice.deposit(50)
+    50
+    >>> alice.deposit(50)
+    Traceback (most recent call last):
+    concoord.exception.FenceError: ...
+
+    The replicas check the lock when they run a call. So a delayed call of a former holder can't
+    take effect: that call raises `FenceError`.
+
+    Args:
+        proxy: The proxy to guard. Unlike `Proxy.guarded_by`, this function takes every kind of
+            proxy, including a result of `Session.get`.
+        holder: The proxy of the lock, or of your own object that issues fencing tokens.
+        token: The fencing token that must still be valid. The default is the token with which the
+            caller holds the lock. Your own objects have no default.
+
+    Returns:
+        Another proxy of the same object. `proxy` itself stays unguarded.
+
+    Raises:
+        TypeError: `token` is missing, and `holder` is no lock.
     """
     given: Any = proxy
     if isinstance(proxy, InProcess):

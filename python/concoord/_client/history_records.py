@@ -39,39 +39,66 @@ EPOCH = datetime.fromtimestamp(0, timezone.utc)
 
 @dataclass(frozen=True, slots=True)
 class HistoryCaller:
-    """The client of a record. Replicas check its token, but not its host and program."""
+    """The client that has made the call of a `HistoryRecord`.
+
+    >>> db.get(Account, "alice").deposit(50)
+    50
+    >>> [record] = db.history(Account, "alice", limit=1)
+    >>> record.caller.session == db.number
+    True
+
+    The replicas check the token. The client itself reports its host and its program.
+    """
 
     token: str | None
-    """The name in its token; `None` for a client with the cluster key."""
+    """The name in the client's token, or `None` for a client with the cluster key."""
     host: str
+    """The name of the client's host."""
     program: str
+    """The name of the client's program."""
     session: int
+    """The number of the client's session."""
     sequence: int
     """The number of the call in the session. The two records of a call that waited share it."""
 
 
 @dataclass(frozen=True, slots=True)
 class HistoryRecord:
-    """Something that has happened to an object."""
+    """One record of the history: a call, a timer, or another change of an object.
+
+    >>> db.get(Account, "alice").deposit(amount=50)
+    50
+    >>> [record] = db.history(Account, "alice", limit=1)
+    >>> record.kind, record.class_name, record.name, record.kwargs
+    ('call', 'shop.Account', 'alice', {'amount': 50})
+    """
 
     position: str
-    """Its place in the history, which is the same on all replicas. `after` takes it."""
+    """The record's place in the history, for `after`. The place is the same on all replicas."""
     time: datetime
+    """When the change happened."""
     caller: HistoryCaller | None
+    """The `HistoryCaller`, or `None` if the record has no client."""
     kind: str
     """`"call"`, `"inner_call"`, `"timer"`, `"wait_end"`, `"session_end"`, or another kind."""
     class_name: str
+    """The dotted name of the object's class."""
     name: str
+    """The name of the object."""
     method: str
+    """The name of the method."""
     args: tuple[Any, ...]
+    """The positional arguments of the call."""
     kwargs: dict[str, Any]
+    """The keyword arguments of the call."""
     status: Literal["returned", "raised", "refused", "waiting", "done", "closed", "expired"]
+    """`"returned"`, `"raised"`, `"refused"`, `"waiting"`, `"done"`, `"closed"` or `"expired"`."""
     value: Any
     """The result, the exception, or the reason for a refusal."""
     parent: str | None
     """The position of the record that encloses or has caused this one."""
     undone: bool
-    """Whether a transaction or an atomic method around it has failed, so that it has no effect."""
+    """Whether an enclosing transaction or atomic method has failed, and has undone the change."""
     cut: bool
     """Whether long values are shortened. `"…"` stands for what is missing."""
     unrecorded: bool
@@ -79,9 +106,16 @@ class HistoryRecord:
 
 
 class History:
-    """Records of the history, for `for` or `async for`. It reads each page when it is needed.
+    """The result of `Session.history` or `concoord.history`, for `for` or `async for`.
 
-    A loop can continue after an exception, and then neither repeats nor skips a record.
+    >>> alice = db.get(Account, "alice")
+    >>> alice.deposit(50), alice.withdraw(20)
+    (50, 30)
+    >>> [record.method for record in concoord.history(alice, limit=2)]
+    ['withdraw', 'deposit']
+
+    The loop reads each page of records when it needs the page. A loop can continue after an
+    exception, and then neither repeats nor skips a record.
     """
 
     complete_since: datetime | None

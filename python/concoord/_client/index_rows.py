@@ -27,7 +27,15 @@ else:
 
 
 class Rows(Pages, Generic[R_co]):
-    """The rows of a search, for `for` or `async for`. It reads each page when needed."""
+    """The result of `Session.find`, for `for` or `async for`.
+
+    >>> rows = db.find(Order.by_customer, "bob")
+    >>> [row.name for row in rows]
+    ['2', '3']
+
+    The loop reads each page of rows when it needs the page. A `Rows` without any row is false. That
+    test reads the first page and blocks, so in asyncio write `await anext(rows, None)`.
+    """
 
     __slots__ = ("_client",)
 

@@ -114,9 +114,19 @@ class FutureProxy(Proxy):
 
 
 class AsyncProxy(FutureProxy):
-    """A proxy that sends each call at once and returns a future.
+    """The base class of the proxies that `concoord object --proxytype 3` generates.
 
-    Calls of one thread take effect in their order.
+    >>> class Visits(concoord.AsyncProxy):  # what the command writes, in short
+    ...     _class = "concoord.object.counter.Counter"
+    ...
+    ...     def getvalue(self):
+    ...         return self._call("getvalue")
+    >>> Visits(session=db, name="unused").getvalue().result()
+    0
+
+    Each method sends its call at once, and returns a `concurrent.futures.Future`. The calls of one
+    thread take effect in their order, except that a read-only call may overtake earlier calls. The
+    end of a `with` block waits for all futures.
     """
 
     __slots__ = ()
@@ -155,10 +165,23 @@ class Pending(Future[Any]):
 
 
 class BatchProxy(FutureProxy):
-    """A proxy that collects calls, to send many of them together.
+    """The base class of the proxies that `concoord object --proxytype 2` generates.
 
-    It sends them when `flush` is called, when a result is read, at the end of a `with` block, and
-    when there are `BATCH_CALLS_MAX`. They take effect in their order.
+    >>> class Visits(concoord.BatchProxy):  # what the command writes, in short
+    ...     _class = "concoord.object.counter.Counter"
+    ...
+    ...     def getvalue(self):
+    ...         return self._call("getvalue")
+    >>> visits = Visits(session=db, name="unused")
+    >>> future = visits.getvalue()
+    >>> visits.flush()
+    >>> future.result()
+    0
+
+    Each method returns a `concurrent.futures.Future`, and the proxy collects the call. The proxy
+    sends the collected calls when you call `flush` or read a result, at the end of a `with` block,
+    and when it has 1,000 calls. The calls take effect in their order, except that a read-only call
+    may overtake earlier calls.
     """
 
     __slots__ = ("_collected", "_lock")
@@ -183,7 +206,7 @@ class BatchProxy(FutureProxy):
         return pending
 
     def flush(self) -> None:
-        """Send the collected calls. Do not wait for their results."""
+        """Send the collected calls, without waiting for their results."""
         collected: list[tuple[Call, Pending]] = []
         try:
             # Hold the lock until the calls are sent, so that another thread can't send later calls

@@ -33,10 +33,16 @@ def native(function: F) -> F:
 
 
 class Holder(BaseHolder, Proxy):
-    """A proxy of an object that callers acquire and release.
+    """The proxy of a lock, a semaphore, or another object that callers acquire and release.
+
+    >>> from concoord.proxy import Lock
+    >>> lock = db.get(Lock, "deploy", on_lost=lambda: print("stop the deployment"))
+    >>> with lock as token:
+    ...     token == lock.token, lock.lost, lock.lost_event.is_set()
+    (True, False, False)
 
     Locks and permits belong to the session. When the session ends, the cluster releases them. The
-    caller then gets `LockLost` at its next call and at the end of its `with` block.
+    caller then gets `LockLost` at its next call of the proxy, and at the end of its `with` block.
     """
 
     __slots__ = HOLDER_SLOTS
@@ -52,7 +58,7 @@ class Holder(BaseHolder, Proxy):
 
     @property
     def lost_event(self) -> LostEvent:
-        """An event that is set while `lost` is true. The next acquisition clears it."""
+        """An event that is set while `lost` is true. The next acquisition clears the event."""
         client = self._client
         return LostEvent(lambda: client.lost)
 

@@ -28,17 +28,32 @@ def events(
 def events(
     proxy: object, after: int | None = None, *, key: object = ..., prefix: str | bytes | None = None
 ) -> Events | Coroutine[Any, Any, AsyncEvents]:
-    """Start to read the events of a proxy's object. For a proxy of `concoord.aio`, `await` it.
+    """Start to read the events that an object publishes with `concoord.emit`.
 
-    >>> for event in concoord.events(alice):
-    ...     print(event.position, event.value)
+    >>> alice = db.get(Account, "alice")
+    >>> reader = concoord.events(alice)
+    >>> alice.deposit(50)
+    50
+    >>> reader.next().value
+    {'deposited': 50}
 
-    The reader gets each event once and in order, also if replicas fail or the session ends. It
-    starts after the position `after`. Without one, it gets the events of all calls that begin
-    after this function has returned. For a `Map`, `key` or `prefix` selects the keys.
+    The reader gets each event once and in order, even if replicas fail or the session ends. A
+    built-in object such as a `Map` publishes its changes as events.
 
-    This function and the reader raise `EventsLostError` if the cluster has deleted events that the
-    reader would get.
+    Args:
+        proxy: The proxy of the object. For a proxy of `concoord.aio`, await the result.
+        after: The position after which the reader starts. By default, the reader gets the events of
+            all calls that begin after this function has returned.
+        key: For a `Map`: read only the changes of this key.
+        prefix: For a `Map`: read only the changes of the keys that start with this text.
+
+    Returns:
+        An `Events`, or for asyncio an `AsyncEvents`.
+
+    Raises:
+        EventsLostError: The cluster has deleted events that the reader would get. The reader can
+            raise this error later, too.
+        TypeError: You have passed both `key` and `prefix`.
     """
     client, _ = proxy_parts(proxy)
     keys = {} if key is ... else {"key": key}

@@ -28,15 +28,20 @@ def fields(proxy: Awaited, /) -> Coroutine[Any, Any, dict[str, Any]]: ...  # typ
 @overload
 def fields(proxy: object, /) -> dict[str, Any]: ...
 def fields(proxy: Any, /) -> Any:
-    """Return copies of all public attributes that an object stores. For asyncio, `await` it.
+    """Return copies of all public attributes that an object stores.
 
-    >>> concoord.fields(db.get(Invoice, "2027-17"))
-    {'customer': 'ada', 'status': 'open'}
+    >>> concoord.fields(db.get(Order, 1))
+    {'customer': 'ada', 'cents': 1200}
 
-    One call reads all attributes, so they are from one moment. No method or property runs. The
-    dict lacks the values that can't be sent, such as a `SortedDict`.
+    One call reads all attributes, so the values are from one moment. No method or property runs.
 
-    In an atomic or read-only method, it takes a result of `concoord.get`.
+    Args:
+        proxy: The proxy of the object. In an atomic or read-only method, pass a result of
+            `concoord.get`. For a proxy of `concoord.aio`, await the result.
+
+    Returns:
+        A dict by the names of the attributes. The dict lacks the values that can't be sent, such as
+        a `SortedDict`.
     """
     if not rules.current.has_field_searches:
         raise AttributeError("module 'concoord' has no attribute 'fields'")

@@ -23,12 +23,20 @@ def history(
     limit: int | None = None,
     follow: bool = False,
 ) -> History:
-    """Return which client changed a proxy's object, for `for` or `async for`, newest first.
+    """Return the records that tell which client has changed an object, newest first.
 
-    >>> for record in concoord.history(alice, since="1h"):
-    ...     print(record.time, record.method, record.args, record.value)
+    >>> alice = db.get(Account, "alice")
+    >>> alice.deposit(50)
+    50
+    >>> for record in concoord.history(alice, since="1h", limit=1):
+    ...     print(record.method, record.args, record.value)
+    deposit (50,) 50
 
-    It needs the right `admin` on the object. `Session.history` explains the options.
+    The program needs the right `admin` on the object of `proxy`. The other parameters and the
+    errors are those of `Session.history`.
+
+    Returns:
+        A `History`, for `for` or `async for`. Each item is a `HistoryRecord`.
     """
     client, class_name = proxy_parts(proxy)
     selection = (class_name, client.name, token)

@@ -24,7 +24,15 @@ LIST = "__concoordobjects__"
 
 
 class ObjectNames:
-    """The names of objects in order, for `for` or `async for`. It reads each page when needed."""
+    """The result of `Session.objects`, for `for` or `async for`.
+
+    >>> for name in db.objects(Order, limit=2):
+    ...     print(name, db.get(Order, name).cents)
+    1 1200
+    2 500
+
+    The loop reads each page of names when it needs the page.
+    """
 
     __slots__ = (
         "_after",

@@ -38,25 +38,42 @@ def open(  # noqa: A001 - as in `gzip` and `shelve`
     timeout: Duration | None = None,
     upgrade: UpgradePolicy = "alone",
 ) -> Session:
-    """Return a session with a data folder, or with the replicas at some addresses.
+    """Open a data folder or a cluster, and return a session with it.
 
-    >>> db = concoord.open("./data", shop)  # in production: "host1,host2,host3"
+    >>> with concoord.open("./data", shop) as db:
+    ...     db.get(Account, "alice").deposit(50)
+    50
 
-    `place` is a folder if it is a `Path`, or a string that begins with `.`, `/` or `~`. The folder
-    is created if necessary. It hosts the given classes, the classes of the given modules, and the
-    ready-made classes. Programs that open the same folder share one replica, which exits after the
-    last program has closed the folder.
+    For a folder, `open` starts one replica, which is the process that stores your objects and runs
+    their methods. Programs that open the same folder share that replica. The replica exits after
+    the last program has closed the folder.
 
-    `upgrade` says when changed files are installed in a folder, as by `concoord upgrade`:
+    For a cluster, pass its addresses. `open` then installs no code, and the session connects at its
+    first call:
 
-    - `"alone"`: only if no other program has the folder open;
-    - `"always"`: also beside other programs, as the reloaders of web servers need;
-    - `"never"`: the folder keeps its code.
+    >>> db = concoord.open("127.0.0.1:14000")
 
-    If `place` has addresses, no code is installed, and the session connects at its first call.
+    Args:
+        place: A folder or addresses. A `Path`, or a string that begins with `.`, `/` or `~`, is a
+            folder, and is created if necessary. Any other string has the addresses of replicas,
+            such as `"db1:14000,db2:14000,db3:14000"`.
+        *classes: The classes whose objects the folder stores. A module stands for its public
+            classes. Each folder also has the classes `Jobs`, `Schedule` and `RateLimiter`.
+        timeout: The longest wait for the reply to a call, as a `Duration`. The default is 60
+            seconds. If a program opens a folder and runs in a terminal, the default is no limit,
+            because a call may wait at a breakpoint.
+        upgrade: When `open` installs your changed files in a folder, as `concoord upgrade` does.
+            `"alone"` installs them only if no other program has the folder open. `"always"` also
+            installs them beside other programs, as the reloaders of web servers need. With
+            `"never"`, the folder keeps its stored code.
 
-    `timeout` limits each call. The default is 60 seconds. If a program opens a folder and runs in a
-    terminal, the default is no limit, since a call may wait at a breakpoint.
+    Returns:
+        A `Session`. Close the session with `close`, or use it in a `with` block.
+
+    Raises:
+        FolderError: The folder can't be used, or your classes can't be installed in it.
+        BootstrapError: `place` is neither a folder nor a list of addresses. For a relative path,
+            write `"./data"` instead of `"data"`.
     """
     return Session._of(_client(place, classes, timeout, upgrade))  # noqa: SLF001 - private to users, not to this package
 
@@ -68,9 +85,19 @@ def open_for_asyncio(
     timeout: Duration | None = None,
     upgrade: UpgradePolicy = "alone",
 ) -> AsyncSession:
-    """Do what `concoord.open` does, but return a session for asyncio.
+    """Open a data folder or a cluster, and return a session for asyncio.
 
-    This is no coroutine: it blocks the event loop until a folder is open.
+    >>> async def main():
+    ...     with concoord.aio.open("./data", shop) as db:
+    ...         return await db.get(Account, "alice").deposit(50)
+    >>> asyncio.run(main())
+    50
+
+    The parameters and the errors are those of `concoord.open`. Don't await this function: it is no
+    coroutine, and blocks the event loop until a folder is open.
+
+    Returns:
+        An `aio.Session`.
     """
     return AsyncSession._of(_client(place, classes, timeout, upgrade))  # noqa: SLF001 - private to users, not to this package
 

@@ -49,17 +49,28 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 class Party(NamedTuple):
-    """A holder of an object.
+    """A client that holds a lock or a similar object, as `Proxy.holders` returns it.
 
-    The client itself reports its host, process and program.
+    >>> import os
+    >>> from concoord.proxy import Lock
+    >>> lock = db.get(Lock, "deploy")
+    >>> with lock:
+    ...     lock.holders()[0].process == os.getpid()
+    True
+
+    The client itself reports its host, its process and its program.
     """
 
     host: str
+    """The name of the client's host."""
     process: int
+    """The id of the client's process."""
     program: str
+    """The name of the client's program."""
     address: str | None
     """The address from which the client is connected, as the replicas see it."""
     session: int
+    """The number of the client's session."""
     since: float
     """When it acquired the object: seconds since 1970, by the clock of the replicas.
 
@@ -68,11 +79,20 @@ class Party(NamedTuple):
 
 
 class Proxy(BaseProxy):
-    """A proxy of a replicated object. Its methods are called on the replicas.
+    """The base class of the proxies in `concoord.proxy`, and of those from `concoord.proxy_for`.
+
+    >>> from concoord.proxy import Counter, Lock
+    >>> with Counter("127.0.0.1:14000", name="visits") as visits:
+    ...     visits.increment()
+    ...     lock = Lock(session=visits.session, name="deploy")
+    ...     visits.getvalue()
+    1
+
+    Such a proxy can connect by itself, and has the methods of its object besides the methods below.
+    The proxy that `Session.get` returns for one of your classes is not a `Proxy`.
 
     Threads may share a proxy. A forked process gets its own connection and session at its first
-    call. `str()` and `repr()` name the object and its replicas, without a call. `text()` calls
-    `str()` on the object.
+    call. `str()` and `repr()` name the object and its replicas, without a call.
     """
 
     __slots__ = ("_call",)
@@ -91,23 +111,30 @@ class Proxy(BaseProxy):
         session: Session | None = None,
         **arguments: Any,
     ) -> None:
-        """Connect to the replicas at `bootstrap`, such as `"10.0.0.1:14000, 10.0.0.2:14000"`.
+        """Connect to the replicas of a cluster, or use an existing session.
 
         `bootstrap` may also be a domain name, such as `"counterdomain.com"`. Each time the proxy
         connects, it looks up the SRV records at `_concoord._tcp` of the domain, and the addresses
-        of the domain if there are none. `"counterdomain.com?dns=127.0.0.1:5353"` names the DNS
-        server to ask. `"10.0.0.1:14000?key=/run/secrets/web"` names the file with this program's
-        token, as does the variable `CONCOORD_KEY_FILE`.
+        of the domain if there are no such records. `"counterdomain.com?dns=127.0.0.1:5353"` names
+        the DNS server to ask.
 
-        A call that gets no reply within `timeout` raises `CallTimeoutError`. A call that
-        waits for other clients, such as `acquire`, may take longer. `name` is the name of the
-        object. The first call creates the object. With `session` instead of `bootstrap`, the proxy
-        borrows the session of another proxy or a `Session`. The locks of both are then lost
-        together.
+        Args:
+            bootstrap: The addresses of replicas, such as `"10.0.0.1:14000, 10.0.0.2:14000"`.
+                `"10.0.0.1:14000?key=/run/secrets/web"` also names the file with this program's
+                token, as the variable `CONCOORD_KEY_FILE` does.
+            timeout: The `Duration` after which a call without a reply raises `CallTimeoutError`. A
+                call that waits for other clients, such as `acquire`, may take longer.
+            name: The name of the object. The first call creates the object.
+            session: A `Session` to borrow, in place of `bootstrap`. The locks of all proxies of a
+                session are lost together.
+            **arguments: The arguments of the object's constructor, as in
+                `Semaphore(bootstrap, name="jobs", value=2)`. They create the object now, unless the
+                object exists.
 
-        Further arguments go to the object's constructor, as in `Semaphore(bootstrap, name="jobs",
-        value=2)`. They create the object if it does not exist. If it exists with another limit,
-        this raises `LimitError`.
+        Raises:
+            UnreachableError: No replica answers.
+            LimitError: The object exists with another limit than `arguments` give.
+            ValueError: You have passed both `bootstrap` and `session`.
         """
         if bootstrap and session is not None:
             raise ValueError("give either bootstrap or session: a session is already connected")
@@ -133,14 +160,26 @@ class Proxy(BaseProxy):
             self._call = functools.partial(_call_hosted, client, self._class)
 
     def guarded_by(self, holder: Proxy, token: int | None = None) -> Self:
-        """Return a proxy of the same object whose calls run only while `holder` stays held.
+        """Return a proxy of the same object whose calls run only while a lock stays held.
 
-        This thread must hold `holder` now. Once `holder` is released or lost, the calls raise
-        `FenceError`. The replicas check this when they run a call, so a delayed call can't take
-        effect. The new proxy borrows the session of this one.
+        >>> from concoord.proxy import Counter, Lock
+        >>> lock = db.get(Lock, "deploy")
+        >>> with lock:
+        ...     db.get(Counter, "deployments").guarded_by(lock).increment()
 
-        With `token`, the calls run while that fencing token of `holder` is valid, whoever has got
-        it. An object of your own class needs this form.
+        Once the lock is released or lost, the calls of the new proxy raise `FenceError`. The
+        replicas check the lock when they run a call, so a delayed call can't take effect.
+
+        Args:
+            holder: The proxy of a lock that this thread holds now.
+            token: A fencing token of `holder`. The calls then run while that token is valid,
+                whoever has got the token. An object of your own class needs this form.
+
+        Returns:
+            A new proxy, which borrows the session of this proxy.
+
+        Raises:
+            TypeError: `token` is missing, and `holder` is no lock.
         """
         check_token(token)
         guard = None
@@ -159,12 +198,22 @@ class Proxy(BaseProxy):
         return None
 
     def watch(self) -> Iterator[Any]:
-        """Return an iterator over the changes that the object sends from now on, in order.
+        """Return an iterator over the changes of the object from now on, in order.
 
-        The iterator waits for the next change. What a change looks like depends on the class of the
-        object. For your own classes, it is the call that may have changed the object: `(method,
-        args, kwargs)`; timers and hooks send nothing. The iterator raises `WatchLostError` if
-        changes were missed. Raises `TypeError` for a class that sends no changes, such as `Lock`.
+        >>> alice = concoord.proxy_for(Account)(session=db, name="alice")
+        >>> changes = alice.watch()
+        >>> alice.deposit(50)
+        50
+        >>> next(changes)
+        ('deposit', (50,), {})
+
+        The iterator waits for the next change. For a built-in object, the form of a change depends
+        on the class. For your own classes, a change is a call that may have changed the object:
+        `(method, args, kwargs)`. Timers and hooks send nothing.
+
+        Raises:
+            TypeError: The class sends no changes, as is the case for `Lock`.
+            WatchLostError: The iterator has missed changes.
         """
         client = class_identity.hosted(self._client)
         changes = _changes(client.called_by(next(_WATCHERS)), self._class)
@@ -172,44 +221,67 @@ class Proxy(BaseProxy):
         return changes
 
     def batch(self) -> Batch:
-        """Collect the calls that this thread makes in a `with` block, and send them together.
+        """Collect this thread's calls of the proxy in a `with` block, and send them together.
 
-        >>> with counter.batch() as batch:
-        ...     counter.increment()
-        ...     counter.getvalue()
+        >>> from concoord.proxy import Counter
+        >>> clicks = db.get(Counter, "clicks")
+        >>> with clicks.batch() as batch:
+        ...     _ = clicks.increment_and_get()
+        ...     _ = clicks.increment_and_get()
         >>> batch.results
-        [None, 1]
+        [1, 2]
 
-        If the object's class has its own method `batch`, use `concoord.batch(proxy)` instead.
+        The end of the block sends the calls. If calls raise exceptions, all calls still run, and
+        the end of the block raises the first exception.
+
+        A read-only call may overtake the earlier calls of the block. `Session.batch` keeps the
+        order of all calls, and also takes calls of several objects. If the object's class has its
+        own method `batch`, use `concoord.batch`.
+
+        Returns:
+            A context manager. After the block, its list `results` has the result or the exception
+            of each call.
         """
         class_identity.settle(self)
         return Batch(self)
 
     def text(self) -> str:
-        """Call `str()` on the replicated object, and return the result.
+        """Call `str()` on the object in the cluster, and return the result.
 
-        If the object's class has its own method `text`, use `concoord.text(proxy)` instead.
+        >>> from concoord.proxy import Counter
+        >>> db.get(Counter, "errors").text()
+        'The counter value is 0'
+
+        If the object's class has its own method `text`, use `concoord.text`.
         """
         text: str = finish(self._remote_text())
         return text
 
     def holders(self) -> list[Party]:
-        """Return the holders of the object, in the order in which they acquired it.
+        """Return a `Party` for each holder of the object, in the order of their acquisitions.
 
-        If the object's class has its own method `holders`, use `concoord.holders(proxy)` instead.
+        >>> from concoord.proxy import Lock
+        >>> db.get(Lock, "deploy").holders()
+        []
+
+        If the object's class has its own method `holders`, use `concoord.holders`.
         """
         return parties(finish(self._described_holders()))
 
     def close(self) -> None:
         """Close the proxy. Its later calls raise `ClosedError`.
 
-        If the proxy has connected by itself, this ends its session, also for proxies that borrow
-        it. The cluster releases all locks of the session at once.
+        >>> from concoord.proxy import Counter
+        >>> visits = Counter("127.0.0.1:14000", name="visits")
+        >>> visits.close()
+
+        If the proxy has connected by itself, `close` ends its session, also for the proxies that
+        borrow the session. The cluster releases all locks of the session at once.
 
         A borrowed session stays open, and calls that are under way continue. The proxy of a lock
         releases what this thread has acquired since the proxy was created.
 
-        If the object's class has its own method `close`, use `concoord.close(proxy)` instead.
+        If the object's class has its own method `close`, use `concoord.close`.
         """
         finish(self._close_proxy())
 
@@ -285,7 +357,12 @@ def _changes(client: Client, class_name: str) -> Iterator[Any]:
 
 
 class ProxyType(Protocol[T_co]):
-    """The type of a proxy class. Calling the class connects to the replicas."""
+    """The type of a proxy class from `concoord.proxy_for`, for annotations.
+
+    >>> AccountProxy: concoord.ProxyType[Account] = concoord.proxy_for(Account)
+
+    Call the class with the parameters of `Proxy` to create a proxy.
+    """
 
     def __call__(
         self,
@@ -300,10 +377,25 @@ class ProxyType(Protocol[T_co]):
 
 
 def proxy_for(cls: type[T]) -> ProxyType[T]:
-    """Create a proxy class with the methods, signatures, docstrings and types of `cls`.
+    """Create a proxy class with the methods, signatures, docstrings and types of a class.
 
-    Use the proxy like an object of the class. `with` and `concoord.close` close it. Type checkers
-    take it for such an object, and know the members of `Proxy` after `isinstance(proxy, Proxy)`.
+    >>> AccountProxy = concoord.proxy_for(Account)
+    >>> with AccountProxy("127.0.0.1:14000", name="carol") as carol:
+    ...     carol.deposit(50)
+    50
+
+    Unlike a result of `Session.get`, such a proxy can connect by itself, and has only the methods
+    of the object, not its attributes. `with` and `concoord.close` close the proxy.
+
+    Args:
+        cls: One of your classes.
+
+    Returns:
+        A subclass of `Proxy`. Type checkers take its instances for instances of `cls`, and know the
+        members of `Proxy` after `isinstance(proxy, Proxy)`.
+
+    Raises:
+        TypeError: `cls` is no class.
     """
     check_class(cls)
     # `pickle` looks for the class in the module that created it.
@@ -328,10 +420,24 @@ def functions_of(cls: type) -> tuple[object, ...]:
 
 
 def connect(bootstrap: str, timeout: Duration = 60, *, cls: str = "", name: str = "") -> Any:
-    """Connect to an object without its class. The replicas describe its methods.
+    """Connect to an object whose class you can't import. The replicas describe its methods.
 
-    `cls` is the dotted name of the class, which may also be written in Rust. The default is the
-    class of the cluster's default object. `name` is the name of the object.
+    >>> with concoord.connect("127.0.0.1:14000", cls="shop.Account", name="dave") as dave:
+    ...     dave.deposit(50)
+    50
+
+    Args:
+        bootstrap: The addresses of the replicas, as `Proxy` takes them.
+        timeout: The longest wait for the reply to a call, as a `Duration`.
+        cls: The dotted name of the class, which may also be written in Rust. The default is the
+            class of the cluster's default object.
+        name: The name of the object.
+
+    Returns:
+        A `Proxy` with the methods of the class, and with its own session.
+
+    Raises:
+        UnreachableError: No replica answers.
     """
     check_type("cls", cls or "", str, "a name such as 'bank.Account'")
     check_type("name", name, str, "a str")
@@ -353,12 +459,21 @@ def connect(bootstrap: str, timeout: Duration = 60, *, cls: str = "", name: str 
 
 
 def close(proxy: object) -> None:
-    """Close a proxy, even if its object has its own method `close`."""
+    """Do `Proxy.close`, even if the object's class has its own method `close`.
+
+    >>> alice = concoord.proxy_for(Account)("127.0.0.1:14000", name="alice")
+    >>> concoord.close(alice)
+    """
     Proxy.close(_checked(proxy))
 
 
 def text(proxy: object) -> str:
-    """Call `str()` on the object of a proxy, even if its class has its own method `text`."""
+    """Return `str()` of a proxy's object, even if its class has its own method `text`.
+
+    >>> from concoord.proxy import Counter
+    >>> concoord.text(db.get(Counter, "errors"))
+    'The counter value is 0'
+    """
     return str(proxy) if isinstance(proxy, ObjectProxy) else Proxy.text(_checked(proxy))
 
 
@@ -383,7 +498,15 @@ def argument_name(proxy: type, method: str, index: int) -> str | None:
 
 
 def batch(proxy: object) -> Batch:
-    """Collect the calls of a proxy, even if its object has its own method `batch`."""
+    """Do `Proxy.batch`, also for a result of `Session.get` or a class with a method `batch`.
+
+    >>> alice = db.get(Account, "alice")
+    >>> with concoord.batch(alice) as batch:
+    ...     _ = alice.deposit(50)
+    ...     _ = alice.withdraw(20)
+    >>> batch.results
+    [50, 30]
+    """
     if isinstance(proxy, ObjectProxy):
         class_identity.settle(proxy)
         return Batch(proxy)
@@ -391,7 +514,12 @@ def batch(proxy: object) -> Batch:
 
 
 def holders(proxy: object) -> list[Party]:
-    """Return the holders of a proxy's object, even if its class has its own method `holders`."""
+    """Do `Proxy.holders`, even if the object's class has its own method `holders`.
+
+    >>> from concoord.proxy import Lock
+    >>> concoord.holders(db.get(Lock, "deploy"))
+    []
+    """
     return Proxy.holders(_checked(proxy))
 
 

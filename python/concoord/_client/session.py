@@ -67,10 +67,16 @@ _NO_TIMEOUT_GIVEN = _NotGiven(DEFAULT_TIMEOUT)
 
 
 class Session:
-    """A session with a cluster. Any number of proxies may share it.
+    """A program's connection to a folder or a cluster. `concoord.open` returns a session.
 
-    It stays alive in the background. When it is closed, or when the cluster has not heard from it
-    for the session timeout, the cluster releases its locks.
+    >>> with concoord.Session("127.0.0.1:14000", timeout="10s") as db:
+    ...     db.get(Account, "alice").deposit(50)
+    50
+
+    Any number of threads and proxies may share a session. A session keeps itself alive in the
+    background, and the program's locks belong to the session. The cluster releases these locks when
+    you close the session, or when the cluster has not heard from the program for the session
+    timeout, which is ten seconds by default.
     """
 
     __slots__ = ("_client",)
@@ -83,14 +89,22 @@ class Session:
         reads: Literal["leader", "followers"] = "leader",
         lazy: bool = False,
     ) -> None:
-        """Connect to the replicas at `bootstrap`, as `Proxy` does.
+        """Connect to the replicas of a cluster.
 
-        With `lazy`, the first call connects instead, so a program can start during an outage. With
-        `lazy` or a `timeout`, the session tries for the whole timeout. Otherwise it gives up once
-        all addresses have refused it for five seconds.
+        Args:
+            bootstrap: The addresses of the replicas, as `Proxy` takes them.
+            timeout: The longest wait for the reply to a call, as a `Duration`. If you pass
+                `timeout` or `lazy`, the session also tries to connect for this long. Otherwise the
+                session gives up once all addresses have refused it for five seconds.
+            reads: With `"followers"`, the replicas other than the leader run the read-only methods
+                of your classes. These reads still see all earlier changes, and a slow read does not
+                delay writes.
+            lazy: Whether to connect at the first call instead of now, so that the program can start
+                during an outage.
 
-        With `reads="followers"`, followers and learners run the read-only calls of hosted objects.
-        These still see all earlier changes, and a slow one does not delay writes.
+        Raises:
+            BootstrapError: `bootstrap` contains no address.
+            UnreachableError: No replica answers.
         """
         bootstrap, seconds = connection_arguments(bootstrap, timeout)
         if reads == "followers":
@@ -114,24 +128,36 @@ class Session:
 
     @property
     def state(self) -> str:
-        """The state of the session.
+        """The state of the session, as a string.
 
-        - `"none"`: no call has been made yet.
-        - `"connected"`
-        - `"reconnecting since 1.5 s"`
-        - `"lost"`: the session is lost, or may be: no reply came for the session timeout.
-        - `"closed"`
+        >>> db.count(Order)
+        3
+        >>> db.state
+        'connected'
+
+        - `"none"`: the session has made no call yet.
+        - `"connected"`: the cluster answers.
+        - `"reconnecting since 1.5 s"`: the session is looking for a replica that answers.
+        - `"lost"`: the cluster has ended the session, or may have ended it, because no reply came
+          for the session timeout.
+        - `"closed"`: the program has closed the session.
         """
         state, seconds = _state(self._client)
         return f"{state} since {seconds:.1f} s" if state == "reconnecting" else state
 
     def on_change(self, callback: Callable[[str], object]) -> None:
-        """Call `callback` with the new state whenever the state changes.
+        """Call a function whenever the state of the session changes.
 
-        The argument is the first word of `state`. The last one is `"closed"`. Each callback runs in
-        its own thread, which reads the state ten times a second. It may miss a state that is
-        shorter, or that begins while the callback runs, but it never misses a loss. Exceptions of
-        the callback are ignored.
+        >>> states = []
+        >>> db.on_change(states.append)
+
+        Each callback runs in its own thread, which reads the state ten times a second. The callback
+        may miss a shorter state, or a state that begins while the callback runs. But the callback
+        never misses `"lost"`.
+
+        Args:
+            callback: A function that takes the first word of the new `Session.state`. Its last call
+                gets `"closed"`. Exceptions of the callback are ignored.
         """
         check_callable("callback", callback)
         run = _Listener(self._client, callback).run
@@ -139,7 +165,13 @@ class Session:
 
     @property
     def lost_event(self) -> LostEvent:
-        """An event that is set while the session is lost, or may be."""
+        """An event that is set while the state of the session is `"lost"` or `"closed"`.
+
+        >>> db.lost_event.is_set()
+        False
+
+        Like a `threading.Event`, the event has the methods `is_set()` and `wait(timeout)`.
+        """
         client = self._client
         return LostEvent(
             lambda: _state(client)[0] in ("lost", "closed"), lambda: client.health()[3]
@@ -147,38 +179,93 @@ class Session:
 
     @property
     def number(self) -> int | None:
-        """The number of the session in the cluster, or `None` if no session is open."""
+        """The number of the session in the cluster, or `None` if no session is open there.
+
+        >>> from concoord.proxy import Lock
+        >>> lock = db.get(Lock, "deploy")
+        >>> with lock:
+        ...     lock.holders()[0].session == db.number
+        True
+        """
         return self._client.health()[2]
 
     @with_usual_signature
     def get(self, cls: type[T], name: ObjectName = NOT_GIVEN, /, **arguments: Any) -> T:
-        """Return the proxy of an object, which behaves like the object itself.
+        """Return the proxy of an object. The proxy behaves like the object itself.
 
-        >>> cart = db.get(Cart, "ada")
-        >>> cart.add("tea")
-        >>> print(cart.total, list(cart))
+        >>> alice = db.get(Account, "alice")
+        >>> alice.deposit(50)
+        50
+        >>> alice.balance
+        50
 
-        A name may also be an int or a UUID, which stands for its text. Further arguments are those
-        of the constructor: they create the object now unless it exists. Without them, this makes no
-        call. A built-in or ready-made class gets its usual proxy.
+        The proxy sends each method call to the replicas, and returns a copy of the result. An
+        attribute is a copy, too, so change an object only through its methods.
 
-        The keyword `name` is the name of the object, unless a positional name precedes it. So
-        `db.get(User, 1, name="Ada")` passes "Ada" to the constructor.
+        Without further arguments, `get` makes no call. The first call that may change the object
+        creates the object. With further arguments, `get` creates the object now, unless the object
+        exists:
+
+        >>> db.get(Order, 4, customer="eve", cents=700).customer
+        'eve'
+
+        Args:
+            cls: One of your classes, or a class of ConCoord such as `Lock` or `Schedule`. A class
+                of ConCoord gets its proxy from `concoord.proxy`.
+            name: The name of the object. An int or a UUID stands for its text.
+            **arguments: The arguments of the constructor. After a positional name, the keyword
+                `name` goes to the constructor, too, as in `db.get(User, 1, name="Ada")`.
+
+        Returns:
+            The proxy. Type checkers take the proxy for an instance of `cls`.
+
+        Raises:
+            TypeError: `name` has another type. Or you have passed `arguments` for a class with
+                `__concoord_explicit__ = True`, which needs `concoord.create`.
         """
         return cast("T", object_proxy.get(self, cls, name, arguments))
 
     def one(self, index: IndexOf[T], /, *values: object) -> T | None:
-        """Return the proxy of the object with these values in an index, or `None`.
+        """Return the only object that has these values in an index, or `None`.
 
-        Raise `LookupError` if several objects match. Compare the result with `is None`, because the
-        proxy of an object whose `len` is 0 is false, too.
+        >>> db.one(Order.by_customer, "ada").cents
+        1200
+        >>> db.one(Order.by_customer, "eve") is None
+        True
+
+        Args:
+            index: An `Index` of a class, usually a unique index.
+            *values: The values of the first attributes of the index.
+
+        Returns:
+            The proxy of the object, or `None` if no object matches. Test the result with `is None`,
+            because the proxy of an object whose `len` is 0 is false, too.
+
+        Raises:
+            LookupError: Several objects match.
         """
         check_type("index", index, Index, AN_INDEX)
         name = only_name(index, list(self.find(index, *values, limit=2)))
         return None if name is None else self.get(index.owner, name)
 
     def jobs(self, name: str = "", *, strict_steps: bool = True) -> Jobs:
-        """Return a queue of jobs. `strict_steps` is the default for its tasks."""
+        """Return a queue of jobs. This method makes no call.
+
+        >>> mail = db.jobs("mail")
+        >>> @mail.task
+        ... def welcome(job, address):
+        ...     job.step("send", print, "welcome to", address)
+        >>> welcome.start("ada@example.com").status()
+        'ready'
+
+        Args:
+            name: The name of the queue.
+            strict_steps: The default of this option for the tasks of the queue. `Jobs.task`
+                describes the option.
+
+        Returns:
+            A `Jobs` that uses this session.
+        """
         queue = hooks.proxy_class("Jobs")
         return cast("Jobs", queue(name=name, session=self, strict_steps=strict_steps))
 
@@ -189,12 +276,24 @@ class Session:
         after: str | None = None,
         limit: int | None = None,
     ) -> ObjectNames:
-        """Return the names of the objects of a class in order, for `for` or `async for`.
+        """Return the names of the objects of a class, in sorted order.
 
-        `cls` is a hosted class, any proxy class, or a dotted name. The names start with `prefix`,
-        and come after the name `after`. There are at most `limit`, and only those that the token
-        may read. An object that is created or removed during the loop may be listed or not. Each
-        other one is listed once.
+        >>> list(db.objects(Order))
+        ['1', '2', '3']
+        >>> list(db.objects(Order, after="1", limit=1))
+        ['2']
+
+        The loop gets only the names that the program's token may read. An object that is created or
+        removed during the loop may be listed or not. Every other object is listed once.
+
+        Args:
+            cls: One of your classes, a proxy class, or a dotted name such as `"shop.Order"`.
+            prefix: List only the names that start with this text.
+            after: List only the names after this name.
+            limit: List at most this many names.
+
+        Returns:
+            An `ObjectNames`, for `for` or `async for`.
         """
         return ObjectNames(self._client, cls, prefix, after, limit)
 
@@ -208,27 +307,56 @@ class Session:
     ) -> Rows[FieldsRow]: ...
     @with_search_options
     def find(self, index: Index | str | type, /, *values: object, **options: Any) -> Rows[Any]:
-        """Return the objects with these values in an index, for `for` or `async for`.
+        """Search the objects of a class, through an index or by their names.
 
         >>> for row in db.find(Order.by_customer, "bob", reverse=True, limit=20):
         ...     print(row.name, row.key)
+        3 ('bob', 900)
+        2 ('bob', 500)
 
-        A class in place of the index finds all its objects. Their key is the name.
+        A class in place of the index finds all objects of the class. The key of each row is then
+        the name of the object:
 
-        >>> for row in db.find(Order, fields=["customer", "data.cents"]):
-        ...     print(row.name, row.fields["data.cents"])
+        >>> for row in db.find(Order, fields=["customer"]):
+        ...     print(row.name, row.fields["customer"])
+        1 ada
+        2 bob
+        3 bob
 
-        The values are for the first attributes of the index, and may be `concoord.any_of(...)`.
-        `start`, `stop` and `prefix` restrict the next attribute: `start <= value < stop` must hold,
-        or the value must begin with `prefix`. `where=[(index, value)]` keeps only the objects that
-        other indexes find, too.
+        Rows come in the order of their keys, and then of their names. The loop reads the rows in
+        pages, and may miss or repeat an object whose key changes between two pages. With a `limit`
+        of at most 1,000, all rows are from one moment, if they fit into 4 MiB. With `fields`, their
+        objects must also fit into 2 MiB.
 
-        Rows come in the order of their keys, and then of their names. `after` is the cursor of a
-        row. `call` names a read-only method, which runs with `args` on each object. `fields` is a
-        list of paths to stored values, or `True` for all public attributes.
+        Args:
+            index: An `Index`, its dotted name such as `"shop.Order.by_customer"`, or a class.
+            *values: The values that the first attributes of the index must have. Each value may be
+                a `concoord.any_of`. The attribute after these is called the next attribute below.
+            **options: Any of the following keywords.
+            where: Up to eight conditions such as `(Order.by_tag, "tea")`. Each condition has
+                another index of the class and values for that index, which must find the object,
+                too.
+            start: The next attribute must be at least this value.
+            stop: The next attribute must be less than this value.
+            prefix: The next attribute must be a string that starts with this text.
+            reverse: Whether the greatest key comes first.
+            offset: Skip this many rows, at most 200,000.
+            limit: Return at most this many rows.
+            after: Continue after the row that has this `cursor`.
+            call: The name of a read-only method. The method runs on each object, and gives the
+                `result` of its row.
+            args: The arguments of that method.
+            fields: Paths of stored values, such as `["customer", "data.cents"]`, or `True` for all
+                public attributes. Each row gets copies of these values.
 
-        `offset` skips rows. With a `limit` of at most 1,000, all rows are read at one moment, if
-        they fit 4 MiB. With `fields`, their objects must also fit 2 MiB.
+        Returns:
+            A `Rows`, for `for` or `async for`. Each item is a `Row`, or with `fields` a
+            `FieldsRow`.
+
+        Raises:
+            TypeError: An option is unknown, or a value has a type that no index can store.
+            TooLargeError: The search has more than 10,000 combinations of `any_of` values, or one
+                request would visit more than 250,000 keys.
         """
         return Rows(self._client, index, Search.of("find", index, values, options))
 
@@ -236,7 +364,22 @@ class Session:
     def count(
         self, index: Index | str | type, /, *values: object, **options: Unpack[CountOptions]
     ) -> int:
-        """Return how many rows `find` has. Beyond 100,000, it counts in several requests."""
+        """Count the objects that a search finds, without loading them.
+
+        >>> db.count(Order.by_customer, "bob")
+        2
+        >>> db.count(Order.by_customer, "bob", start=600)
+        1
+
+        Args:
+            index: An `Index`, its dotted name, or a class to count all its objects.
+            *values: The values that the first attributes of the index must have.
+            **options: `where`, `start`, `stop` and `prefix`, as for `Session.find`.
+
+        Returns:
+            The number of rows that `Session.find` would return. Beyond 100,000 rows, the number is
+            a sum of counts from different moments.
+        """
         rows = Rows(self._client, index, Search.of("count", index, values, options))
         return finish(rows._count(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
@@ -244,20 +387,49 @@ class Session:
     def distinct(
         self, index: Index | str, /, *values: object, **options: Unpack[DistinctOptions]
     ) -> list[Any]:
-        """Return the values that the next attribute has among the rows of `find`, each once.
+        """Return the different values of one attribute of an index, in the order of the index.
 
-        >>> db.distinct(Article.by_tag, prefix="t", limit=10)
-        ['tea', 'travel']
+        >>> db.distinct(Order.by_customer)
+        ['ada', 'bob']
+        >>> db.distinct(Order.by_customer, counts=True)
+        [('ada', 1), ('bob', 2)]
 
-        With `counts=True`, each value comes in a pair with its number of rows.
+        Args:
+            index: An `Index`, or its dotted name.
+            *values: The values that the first attributes of the index must have. The result lists
+                the values of the next attribute.
+            **options: `where`, `start`, `stop`, `prefix`, `reverse`, `offset` and `limit`, as for
+                `Session.find`, and the following keyword.
+            counts: Whether to count the rows of each value.
+
+        Returns:
+            A list of the values. With `counts`, a list of pairs of a value and its number of rows.
         """
         rows = Rows(self._client, index, Search.of("distinct", index, values, options))
         return finish(rows._all(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
     def events(self, cls: Callable[..., object] | str, after: int | None = None) -> Events:
-        """Start to read the events of all objects of a hosted class, as `concoord.events` does.
+        """Start to read the events of all objects of one of your classes.
 
-        They have one order and one position. Each has the `name` of its object.
+        >>> reader = db.events(Account)
+        >>> db.get(Account, "alice").deposit(50)
+        50
+        >>> event = reader.next()
+        >>> event.name, event.value
+        ('alice', {'deposited': 50})
+
+        The events of all objects of the class have one order. The reader gives the same guarantees
+        as a reader of `concoord.events`.
+
+        Args:
+            cls: The class, or its dotted name.
+            after: The position after which the reader starts. By default, the reader starts now.
+
+        Returns:
+            An `Events`. Each event has the `name` of its object.
+
+        Raises:
+            EventsLostError: The cluster has deleted events after that position.
         """
         return Events(class_client(self._client, cls), after, OF_CLASS)._start()  # noqa: SLF001
 
@@ -273,17 +445,37 @@ class Session:
         limit: int | None = None,
         follow: bool = False,
     ) -> History:
-        """Return records of the history, newest first, for `for` or `async for`.
+        """Return the records of the history, which tells who has changed which object, and when.
 
-        They belong to one object, to a class, or to all objects for which the token has the right
-        `admin`. `cls` is a class, a proxy class, or a name with or without the module.
+        >>> db.get(Account, "alice").deposit(50)
+        50
+        >>> for record in db.history(Account, "alice", limit=1):
+        ...     print(record.method, record.args, record.status, record.value)
+        deposit (50,) returned 50
 
-        - `token` selects what clients with this name in their token did.
-        - `since` and `until` are times, or ages such as `"1h"`. `until` itself is excluded.
-        - `after` is the position of a record. The records after it come oldest first.
-        - With `follow`, the records come oldest first, and the loop waits for new ones.
+        The program needs the right `admin` on the objects. The newest record comes first, except
+        with `after` or `follow`.
 
-        In the last two cases, the loop raises `HistoryLostError` where records are missing.
+        Args:
+            cls: A class, a proxy class, or the name of a class with or without its module. By
+                default, the records are about all objects on which the program has the right
+                `admin`.
+            name: The name of one object of the class. By default, all objects of the class.
+            token: Return only the calls of clients that have this name in their token.
+            since: Return only the records from this time on. Pass a `datetime`, or an age such as
+                `"1h"`.
+            until: Return only the records before this time or age.
+            after: The `position` of a record. Return the later records, oldest first.
+            limit: Return at most this many records.
+            follow: Whether to return the oldest record first, and then to wait for new records.
+
+        Returns:
+            A `History`, for `for` or `async for`. Each item is a `HistoryRecord`.
+
+        Raises:
+            NoHistoryError: The replica keeps no history. The loop raises this error.
+            HistoryLostError: With `after` or `follow`, the loop has reached a gap in the records.
+            ValueError: You have passed both `follow` and `until`.
         """
         selection = (None if cls is None else _dotted_name(cls), name, token)
         return History(
@@ -297,50 +489,91 @@ class Session:
         )
 
     def sql(self, query: str, /, params: object = None) -> DuckDBPyRelation:
-        """Run an SQL query on a copy of the objects from one moment. Return DuckDB's relation.
+        """Run an SQL query on a copy of the objects. The copy is from one moment.
 
-        >>> db.sql("SELECT sum(cents) FROM Invoice WHERE status = ?", params=["open"]).fetchall()
-        [(1700,)]
+        >>> db.sql('SELECT sum(cents) FROM "Order" WHERE customer = ?', ["bob"]).fetchall()
+        [(1400,)]
 
-        Each class is a table, and each attribute a column. `params` is a list for `?`, or a dict
-        for `$name`. This needs the extra `sql`, and a folder or the cluster key.
+        Each class is a table, and each attribute is a column. The query runs on this host, in
+        DuckDB, which `pip install 'concoord-rs[sql]'` installs. The program needs a folder or the
+        cluster key.
+
+        Args:
+            query: The query.
+            params: A list with a value for each `?` in the query, or a dict for each `$name`.
+
+        Returns:
+            A relation of DuckDB, with methods such as `fetchall` and `df`.
         """
         from concoord._client.sql.queries import query_in_thread
 
         return query_in_thread(self._client, query, params)
 
     def transaction(self) -> Transaction:
-        """Collect the calls of a `with` or `async with` block, and run them all or not at all.
+        """Collect the calls of a `with` block, and run either all of them or none.
 
-        >>> with session.transaction() as t:
-        ...     alice.withdraw(30)
-        ...     bob.deposit(30)
-        >>> t.results
+        >>> alice, bob = db.get(Account, "alice"), db.get(Account, "bob")
+        >>> alice.deposit(100)
+        100
+        >>> with db.transaction() as transaction:
+        ...     _ = alice.withdraw(30)
+        ...     _ = bob.deposit(30)
+        >>> transaction.results
         [70, 30]
 
-        Each call that this thread or task makes in the block joins the transaction. Its proxy must
-        share this session. The end of the block sends the calls, and raises the first exception.
+        Each call that this thread or asyncio task makes in the block joins the transaction. The
+        call returns only a placeholder, because nothing is sent before the end of the block. If a
+        call raises an exception, all calls are undone, and the end of the block raises that
+        exception.
+
+        Returns:
+            A `Transaction`, for `with` or `async with`.
+
+        Raises:
+            TransactionError: The block uses a placeholder, or makes a call that can't join, such as
+                a search or a call through another session.
+            TooLargeError: The transaction has more than 1,000 calls, or more than 4 MiB of
+                arguments.
         """
         return Transaction(self._client)
 
     def batch(self) -> Batch:
-        """Send the calls of a `with` or `async with` block without waiting for each reply.
+        """Send the calls of a `with` block without waiting for each reply.
 
         >>> with db.batch() as batch:
-        ...     for name in db.objects(Account):
-        ...         db.get(Account, name).deposit(5)
+        ...     for name in "alice", "bob":
+        ...         _ = db.get(Account, name).deposit(5)
         >>> batch.results
-        [105, 35]
+        [5, 5]
 
-        The block may have any number of calls, of any objects of this session. They run in order,
-        each exactly once. A batch is not atomic: a call that raises stops no other call. The end of
-        the block waits for all calls, and raises the first exception. If the block itself raises,
-        the calls that were sent stay, and the others are dropped.
+        Use a batch to load or change many objects. The block may have any number of calls, of any
+        objects of this session. Each call returns only a placeholder. The calls run in order, and
+        each call runs exactly once.
+
+        A batch is not atomic: a call that raises an exception stops no other call. The end of the
+        block waits for all calls, and then raises the first exception. If your code in the block
+        raises, the calls that were already sent stay in effect, and the other calls are dropped.
+
+        Returns:
+            A `Batch`, for `with` or `async with`.
+
+        Raises:
+            TransactionError: The block uses a placeholder, or makes a call that can't join, such as
+                a call of a lock or a call through another session.
         """
         return Batch(self._client)
 
     def close(self) -> None:
-        """End the session, for all proxies that share it."""
+        """End the session, for all proxies that share it. The cluster releases its locks.
+
+        >>> other = concoord.open("./data", shop)
+        >>> other.close()
+        >>> other.state
+        'closed'
+
+        Later calls of the proxies raise `ClosedError`. The end of a `with` block closes a session,
+        too.
+        """
         self._client.close()
         leave_unused_folders()
 
@@ -358,13 +591,31 @@ class Session:
 
 
 class AsyncSession(Session):
-    """A `Session` for asyncio. Its proxies, `one`, `count`, `distinct` and `events` are awaited."""
+    """A session for asyncio. `concoord.aio.open` returns such a session.
+
+    >>> async def main():
+    ...     with concoord.aio.open("./data", shop) as db:
+    ...         print(await db.get(Account, "alice").deposit(50))
+    ...         print(await db.count(Order))
+    ...         print([row.name async for row in db.find(Order.by_customer, "bob")])
+    >>> asyncio.run(main())
+    50
+    3
+    ['2', '3']
+
+    Await `one`, `count`, `distinct`, `events` and `sql`. Loop over `find`, `objects` and `history`
+    with `async for`, and enter `transaction` and `batch` with `async with`.
+    """
 
     __slots__ = ()
 
     @classmethod
     def of(cls, proxy: object) -> Self:
-        """Return the session of a proxy. On `proxy.session`, `count` and `events` would block."""
+        """Return the session of a proxy as a session for asyncio.
+
+        Use this method instead of `proxy.session`, whose `count` and `events` would block the event
+        loop.
+        """
         return cls._of(lending_client(proxy, "", DEFAULT_TIMEOUT))
 
     @overload  # type: ignore[override]
@@ -375,9 +626,10 @@ class AsyncSession(Session):
     ) -> AwaitedProxy[T]: ...
     @with_usual_signature
     def get(self, cls: type, name: ObjectName = NOT_GIVEN, /, **arguments: Any) -> Any:
-        """Return the proxy of an object. `await` its calls and its attributes.
+        """Return the proxy of an object, as `Session.get` does. Don't await `get` itself.
 
-        With arguments, its first call creates the object unless it exists.
+        Await the calls and the attributes of the proxy, which is an `aio.AwaitedProxy`. With
+        `arguments`, the first call of the proxy creates the object, unless the object exists.
         """
         from concoord._client import awaited_proxy  # it imports asyncio
 
@@ -386,13 +638,13 @@ class AsyncSession(Session):
     async def one(  # type: ignore[override]
         self, index: IndexOf[T], /, *values: object
     ) -> AwaitedProxy[T] | None:
-        """Return the proxy of the object with these values in an index, or `None`."""
+        """Return the only object with these values in an index, as `Session.one` does."""
         check_type("index", index, Index, AN_INDEX)
         name = only_name(index, [row async for row in self.find(index, *values, limit=2)])
         return None if name is None else self.get(index.owner, name)
 
     def jobs(self, name: str = "", *, strict_steps: bool = True) -> AsyncJobs:  # type: ignore[override]
-        """Return a queue of jobs. `strict_steps` is the default for its tasks."""
+        """Return a queue of jobs for asyncio, as `Session.jobs` does for threads."""
         queue = hooks.asyncio_proxy_class("Jobs")
         return cast("AsyncJobs", queue(name=name, session=self, strict_steps=strict_steps))
 
@@ -400,7 +652,7 @@ class AsyncSession(Session):
     async def count(  # type: ignore[override]
         self, index: Index | str | type, /, *values: object, **options: Unpack[CountOptions]
     ) -> int:
-        """Return how many rows `find` has."""
+        """Count the objects that a search finds, as `Session.count` does."""
         rows = Rows(self._client, index, Search.of("count", index, values, options))
         return await rows._count(is_awaited=True)  # noqa: SLF001 - private to users, not to this package
 
@@ -408,18 +660,18 @@ class AsyncSession(Session):
     async def distinct(  # type: ignore[override]
         self, index: Index | str, /, *values: object, **options: Unpack[DistinctOptions]
     ) -> list[Any]:
-        """Return the values that the next attribute has among the rows of `find`, each once."""
+        """Return the different values of an attribute, as `Session.distinct` does."""
         rows = Rows(self._client, index, Search.of("distinct", index, values, options))
         return await rows._all(is_awaited=True)  # noqa: SLF001 - private to users, not to this package
 
     async def events(  # type: ignore[override]
         self, cls: Callable[..., object] | str, after: int | None = None
     ) -> AsyncEvents:
-        """Start to read the events of all objects of a hosted class."""
+        """Start to read the events of all objects of a class, as `Session.events` does."""
         return await AsyncEvents(class_client(self._client, cls), after, OF_CLASS)._start()  # noqa: SLF001
 
     async def sql(self, query: str, /, params: object = None) -> DuckDBPyRelation:  # type: ignore[override]
-        """Run an SQL query in another thread. Return DuckDB's relation, which has the rows."""
+        """Run an SQL query in another thread. `Session.sql` describes the query and the result."""
         from concoord._client.sql.queries import query_in_task
 
         return await query_in_task(self._client, query, params)

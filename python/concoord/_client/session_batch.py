@@ -27,10 +27,19 @@ SEARCHES = FIND, LIST
 
 
 class Batch(BatchBlock):
-    """The calls that a thread or task makes in the block of `Session.batch`.
+    """The calls in the block of `Session.batch`, which are sent without waiting for each reply.
 
-    Afterwards, `results` contains the result or the exception of each call, in the order of the
-    calls. If calls have raised exceptions, the end of the block raises the first of them.
+    >>> alice = db.get(Account, "alice")
+    >>> try:
+    ...     with db.batch() as batch:
+    ...         _ = alice.withdraw(30)
+    ...         _ = alice.deposit(10)
+    ... except ValueError:
+    ...     print(batch.results)
+    [ValueError('not enough money'), 10]
+
+    After the block, `results` is a list with the result or the exception of each call, in the order
+    of the calls. If calls have raised exceptions, the end of the block raises the first exception.
     """
 
     def __init__(self, client: Client) -> None:

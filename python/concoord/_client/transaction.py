@@ -24,11 +24,21 @@ ARGUMENT_BYTES_MAX = 4 << 20
 
 
 class Transaction(TransactionBlock):
-    """The calls that a thread or task makes in a `with` or `async with` block.
+    """The calls in the block of `Session.transaction`, which take effect all or not at all.
 
-    They are sent as one call at its end, and take effect all or not at all. Afterwards, `results`
-    contains the result of each call. If a call raises, the end of the block raises that exception,
-    and `failed` is the position of the call.
+    >>> alice = db.get(Account, "alice")
+    >>> try:
+    ...     with db.transaction() as transaction:
+    ...         _ = alice.deposit(10)
+    ...         _ = alice.withdraw(30)
+    ... except ValueError:
+    ...     print("call", transaction.failed, "has failed")
+    call 1 has failed
+    >>> alice.balance
+    0
+
+    After the block, `results` is a list with the result of each call. If a call has raised an
+    exception, `failed` is the position of that call, counted from 0.
     """
 
     def __init__(self, client: Client) -> None:

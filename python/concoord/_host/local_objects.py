@@ -167,24 +167,48 @@ class LocalStep:
 
 
 class LocalObjects:
-    """Objects for unit tests. They need no cluster, and a debugger can step into their methods.
+    """Runs your objects in the process of a unit test, where a debugger can step into methods.
 
-    >>> objects = LocalObjects(Account)
-    >>> objects.get(Account, "alice").transfer("bob", 5)
-    >>> objects.advance(days=1)
+    >>> db = LocalObjects(shop)
+    >>> db.get(Account, "alice").deposit(50)
+    50
+    >>> db.emitted(Account, "alice")
+    [{'deposited': 50}]
+    >>> db.names(Account), db.exists(Account, "bob")
+    (['alice'], False)
+    >>> db.advance(days=1)
+    >>> db.end_session()
+    >>> db.remove(Account, "alice")
+    True
 
-    Atomic methods, `concoord.get`, timers, `concoord.log_time` and `guarded_by` work as on a
-    replica. Methods use the test's random numbers, and no call can wait.
+    Searches, transactions and batches are written as with a `Session`:
+
+    >>> with db.batch():
+    ...     _ = concoord.create(db.get(Order, 1), "ada", 1200)
+    >>> with db.transaction():
+    ...     _ = concoord.create(db.get(Order, 2), "bob", 500)
+    >>> [row.name for row in db.find(Order)], db.count(Order)
+    (['1', '2'], 2)
+    >>> db.one(Order.by_customer, "bob").cents, db.distinct(Order.by_customer)
+    (500, ['ada', 'bob'])
+
+    Atomic methods, `concoord.get`, timers, `concoord.log_time` and `concoord.guarded_by` work as on
+    a replica. Methods use the random numbers of the test. No call can wait: test a method that
+    raises `BlockingReturn` with a `Cluster`.
     """
 
     caller = Caller()
-    """The client that makes the next calls. Set it to act as another one."""
+    """The `Caller` that makes the next calls. Set this attribute to act as another client."""
 
     def __init__(self, *classes: type | ModuleType, now: datetime.datetime | None = None) -> None:
-        """Host these classes, the classes of these modules, and the classes that they need.
+        """Create an empty set of objects.
 
-        With `now`, methods see a clock that begins there and that only `advance` moves. That needs
-        the extra `concoord-rs[clock]`. Otherwise they see the clock of the test.
+        Args:
+            *classes: Your classes, or modules with classes. The classes that they name in
+                `__concoord_needs__` are added.
+            now: The start of a clock that methods see, and that only `advance` moves. This option
+                needs `pip install 'concoord-rs[clock]'`. By default, methods see the clock of the
+                test.
         """
         check_type("now", now, datetime.datetime | None, "a datetime")
         self._clock = None if now is None else _Clock(now)
@@ -208,7 +232,7 @@ class LocalObjects:
 
     @forwarding.with_usual_signature
     def get(self, cls: type[T], name: ObjectName = NOT_GIVEN, /, **arguments: Any) -> T:
-        """Return a proxy of an object. With arguments, create it now unless it exists."""
+        """Return the proxy of an object, as `Session.get` does."""
         if name is NOT_GIVEN:
             name = arguments.pop("name", "")
         key = self._key(cls, name)
@@ -250,14 +274,14 @@ class LocalObjects:
     def count(
         self, index: Index | type, /, *values: object, **options: Unpack[CountOptions]
     ) -> int:
-        """Return how many rows `find` has."""
+        """Count the objects that a search finds, as `Session.count` does."""
         return finish(self._pages("count", index, values, options)._count(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
     @with_search_options
     def distinct(
         self, index: Index, /, *values: object, **options: Unpack[DistinctOptions]
     ) -> list[Any]:
-        """Return the values of the next attribute, as `Session.distinct` does."""
+        """Return the different values of an attribute of an index, as `Session.distinct` does."""
         return finish(self._pages("distinct", index, values, options)._all(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
     def _pages(
@@ -278,15 +302,19 @@ class LocalObjects:
         return self._result(self._driver.read, read)
 
     def exists(self, cls: type, name: ObjectName = "") -> bool:
-        """Return whether an object exists."""
+        """Return whether the object with this class and name exists."""
         _before_search("concoord.exists")
         with one_local_step:
             return self._driver.exists(self._key(cls, name))
 
     def remove(self, cls: type, name: ObjectName = "") -> bool:
-        """Remove an object with its timers, as a client does. Return whether it existed.
+        """Remove an object with its timers, as `concoord.remove` does.
 
-        Then raise an exception of `__concoord_removing__`. In a transaction, `advance` does that.
+        If the hook `__concoord_removing__` raises an exception, `remove` raises that exception
+        after the removal. In a transaction, the next `advance` raises it.
+
+        Returns:
+            Whether the object existed.
         """
         earlier = len(self._failures)
         existed = cast("bool", self._call(self._key(cls, name), None, REMOVE))
@@ -309,8 +337,15 @@ class LocalObjects:
     def advance(self, seconds: Duration = 0, **units: float) -> None:
         """Let time pass, and fire each timer when it is due.
 
-        `units` are keyword arguments of `timedelta`, such as `days`. At the end, raise the first
-        exception of a timer or hook, if there was one. A replica would only log it.
+        If a timer or a hook has raised an exception, `advance` raises the first such exception at
+        its end. A replica would only log the exception.
+
+        Args:
+            seconds: The step, as a `Duration`.
+            **units: The step as keywords of `timedelta`, such as `days=1`.
+
+        Raises:
+            ValueError: The step is negative.
         """
         passed = with_units(seconds, units)
         if passed < datetime.timedelta():
@@ -329,9 +364,10 @@ class LocalObjects:
         self._raise_failure()
 
     def end_session(self) -> None:
-        """End the session of `caller`: release its locks, and make its `call_when_lost` calls.
+        """End the session of `caller`, as if that client had exited.
 
-        Then raise the first exception of a timer or hook, as `advance` does.
+        The locks of the session are released, and its calls of `concoord.call_when_lost` run. Then
+        this method raises the first exception of a timer or a hook, as `advance` does.
         """
         self._run(self._driver.end_session, [])
         self._raise_failure()

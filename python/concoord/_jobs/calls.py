@@ -43,19 +43,61 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
         after: str | None = None,
         limit: int = 100,
     ) -> Data:
-        """Return a page of `jobs`. Unless its `next` is None, pass that as `after` for more."""
+        """Return one page of the jobs of the queue.
+
+        >>> _ = invoice.start("bob", id="invoice-17")
+        >>> [job["id"] for job in jobs.find(state="ready")["jobs"]]
+        ['invoice-17']
+
+        Args:
+            state: List only the jobs in this state, such as `"dead"`.
+            task: List only the jobs of the task with this name.
+            after: The `next` of the previous page.
+            limit: List at most this many jobs.
+
+        Returns:
+            A dict with the list `jobs` and the cursor `next`. More pages follow until `next` is
+            `None`, even after an empty page.
+        """
         return cast("Data", self._call("find", state, task, after, limit))
 
     def show(self, id: str) -> DataOrNone:
-        """Return a job with its steps and attempts, or None if there is none."""
+        """Return the details of the job with this id.
+
+        >>> _ = invoice.start("bob", id="invoice-17")
+        >>> jobs.show("invoice-17")["state"]
+        'ready'
+
+        Returns:
+            A dict with the job's state, its steps, its last 50 `attempts`, its last `error`, its
+            `warnings`, and what it `waits_for`. `None` if the queue has no such job.
+        """
         return cast("DataOrNone", self._call("show", id))
 
     def counts(self) -> Data:
-        """Return the numbers of jobs by state and by task, and of all that have ever ended."""
+        """Count the jobs of the queue.
+
+        >>> _ = invoice.start("bob")
+        >>> jobs.counts()["states"]["ready"]
+        1
+
+        Returns:
+            A dict. `states` and `tasks` count the stored jobs, and `totals` has the counts of all
+            time. `paused` tells whether the queue is paused, and `ready_since` shows the longest
+            wait among the next jobs of the tasks.
+        """
         return cast("Data", self._call("counts"))
 
     def keep_finished(self, seconds: Duration) -> Nothing:
-        """Delete jobs this long after they are done or cancelled, from now on. Dead ones stay."""
+        """Set how long the queue keeps a job that is done or cancelled, from now on.
+
+        >>> jobs.keep_finished("30d")
+
+        Dead jobs stay until you retry or delete them.
+
+        Args:
+            seconds: The `Duration` after which such a job is deleted.
+        """
         return cast("Nothing", self._call("keep_finished", to_seconds("seconds", seconds)))
 
     async def _call_new(self, method: str, *args: Any) -> Any:
@@ -78,25 +120,63 @@ class BaseHandle(Generic[Changed]):
         self.queue: str = jobs._client.name  # noqa: SLF001 - of this module
 
     def signal(self, name: str, value: object = None) -> Changed:
-        """Send a value to `job.wait_for(name)`, now or later. Return False if it comes too late."""
+        """Send a value to the job, which receives it with `Job.wait_for`, now or later.
+
+        >>> invoice.start("bob").signal("approved", {"by": "ada"})
+        True
+
+        Args:
+            name: The name of the signal.
+            value: What `Job.wait_for` returns.
+
+        Returns:
+            False if the signal comes too late, and otherwise True.
+        """
         return self._call("signal", name, encoded=encode_for_job(f"the signal {name!r}", value))
 
     def cancel(self) -> Changed:
-        """Cancel the job. Its worker notices within a second. Return False if it has ended."""
+        """Cancel the job. The job's worker notices that within a second.
+
+        >>> handle = invoice.start("bob")
+        >>> handle.cancel(), handle.status()
+        (True, 'cancelled')
+
+        The worker then cancels an `async def` task. A task in a thread runs to the end of its step,
+        whose result is refused.
+
+        Returns:
+            False if the job has ended already, and otherwise True.
+        """
         return self._call("cancel")
 
     def retry(self, *, failed_steps: bool = False) -> Changed:
-        """Run a dead or cancelled job again, with its stored steps. Return False for any other.
+        """Run a dead or cancelled job again. The job keeps its stored steps.
 
-        With `failed_steps`, the steps whose failures are stored run again, too. The job may then
-        take another branch than before, for example ship after a refund.
+        >>> handle = invoice.start("bob")
+        >>> handle.cancel(), handle.retry(), handle.status()
+        (True, True, 'ready')
+
+        Args:
+            failed_steps: Whether to run the steps whose failures are stored again, too. The job may
+                then take another branch than before, for example ship after a refund.
+
+        Returns:
+            False if the job is neither dead nor cancelled, and otherwise True.
         """
         if failed_steps:
             return cast("Changed", self._jobs._retry_failed_steps(self.id))  # noqa: SLF001 - of this module
         return self._call("retry")
 
     def delete(self) -> Changed:
-        """Delete a job that is done, dead or cancelled. Return False for any other."""
+        """Delete a job that is done, dead or cancelled.
+
+        >>> handle = invoice.start("bob")
+        >>> handle.delete(), handle.cancel(), handle.delete()
+        (False, True, True)
+
+        Returns:
+            False if the job has not ended, and otherwise True.
+        """
         return self._call("delete")
 
     def _call(self, method: str, *args: Any, **kwargs: Any) -> Changed:

@@ -70,7 +70,7 @@ class BaseJob:
     id: str
     """The id of the job."""
     task: str
-    """The name of its task."""
+    """The name of the job's task."""
     attempt: int
     """The number of this attempt, from 1. A sleep or a wait does not begin a new one."""
     token: int
@@ -83,14 +83,17 @@ class BaseJob:
 
     @property
     def step_key(self) -> str:
-        """An idempotency key for the running step: the same in all attempts, and for no other."""
+        """An idempotency key for the running step, to pass to a service such as a payment API.
+
+        The key is the same in all attempts of this step, and no other step has that key.
+        """
         return self._run.step_key()
 
     @property
     def lost(self) -> bool:
-        """Whether the job may have left this worker, or the caller's race is over.
+        """Whether the job may have left this worker, or the caller's `race` is over.
 
-        A long step should check this, and raise if it is true.
+        A long step should check this property, and raise an exception if it is true.
         """
         return branches.has_lost() or self._run.lease.is_in_doubt()
 
@@ -147,7 +150,22 @@ class BaseJob:
 
 
 class Job(BaseJob):
-    """The job that a task runs for. Each step, sleep and wait needs a name of its own."""
+    """The first argument of a task. Its methods store the progress of the job.
+
+    >>> @jobs.task
+    ... def pay(job, cents):
+    ...     def charge():
+    ...         print(job.id, job.attempt, job.lost, len(job.step_key))
+    ...
+    ...     job.step("charge", charge)
+    >>> with LocalJobs(jobs):
+    ...     pay.start(1200, id="order-1").result()
+    order-1 1 False 32
+
+    After a failure, a sleep or a wait, a worker runs the task again from its beginning. Each step,
+    sleep or wait that has ended then returns its stored outcome at once. So give each of them its
+    own name within the job, and put every effect on the outside world into a step.
+    """
 
     @overload
     def step(
@@ -158,22 +176,56 @@ class Job(BaseJob):
         self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs
     ) -> T: ...
     def step(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-        """Call a function, and store its result. Later runs get that result without a call.
+        """Call a function, and store its result. Later runs get the result without a call.
 
-        They also get its exception, if the task has gone on after that. The function runs at least
-        once: again if the worker dies before its outcome is stored.
+        >>> @jobs.task
+        ... def total(job, prices):
+        ...     return job.step("add up", sum, prices)
+        >>> with LocalJobs(jobs):
+        ...     total.start([3, 4]).result()
+        7
 
-        `former_name=` finds the outcome of a renamed step, unless the function takes that keyword.
+        The function runs at least once. It runs again if the worker dies before the outcome is
+        stored, so pass `Job.step_key` to a service that must not act twice.
+
+        An exception of the function reaches the task. If the task catches the exception and goes
+        on, the exception is stored, and later runs get a copy of it.
+
+        Args:
+            name: The name of the step, which no other step of this job may have.
+            function: The function to call. The function must not sleep or wait through the job.
+            *args: The positional arguments of the function.
+            **kwargs: The keyword arguments of the function, and the following option.
+            former_name: The earlier name of a renamed step, under which older jobs have stored its
+                outcome. If the function itself takes this keyword, the function gets it.
+
+        Returns:
+            The result of the function.
         """
         return _unpack(finish(self._step(name, function, args, kwargs)))
 
     def step_with(
         self, *, attempts: int = 3, backoff: Duration = 1, max_backoff: Duration = 3600
     ) -> _Step:
-        """Return a `step` that calls its function up to `attempts` times, until that returns.
+        """Return a variant of `Job.step` that repeats its function after an exception.
 
-        The task sees only the last exception. `FatalJobError` is not retried. Between the tries,
-        the job sleeps for up to `backoff`, which doubles each time until it reaches `max_backoff`.
+        >>> @jobs.task
+        ... def total(job, prices):
+        ...     return job.step_with(attempts=5, backoff="10s")("add up", sum, prices)
+        >>> with LocalJobs(jobs):
+        ...     total.start([3, 4]).result()
+        7
+
+        The task sees only the exception of the last try. A `FatalJobError` ends the tries at once.
+
+        Args:
+            attempts: How often the step calls its function at most.
+            backoff: The longest sleep after the first failure, as a `Duration`. The time doubles
+                after each further failure.
+            max_backoff: The limit of that doubling.
+
+        Returns:
+            A function with the parameters of `Job.step`.
         """
         retries = _retries(attempts, backoff, max_backoff)
 
@@ -183,10 +235,32 @@ class Job(BaseJob):
         return step
 
     def race(self, name: str, /, **branches: Callable[[], Any]) -> tuple[str, Any]:
-        """Run functions at once. Return the keyword and the result of the first to end, or raise.
+        """Run several functions at once, and continue with the first one that ends.
 
-        They may have steps and waits. The outcome is stored, so later runs call none of them. Each
-        gets a thread, and a loser ends when its running step does. The next step waits for that.
+        >>> @jobs.task
+        ... def review(job):
+        ...     return job.race(
+        ...         "decision",
+        ...         approved=lambda: job.wait_for("approval"),
+        ...         expired=lambda: job.sleep("deadline", days=3),
+        ...     )
+        >>> with LocalJobs(jobs) as local:
+        ...     handle = review.start()
+        ...     local.advance(days=3)
+        ...     handle.result()
+        ('expired', None)
+
+        The outcome is stored, so later runs call none of the functions. Each function gets a
+        thread. A loser ends when its running step ends, and the next step of the job waits for
+        that.
+
+        Args:
+            name: The name of the race, which no step of this job may have.
+            **branches: Up to 100 functions without parameters. They may have steps and waits.
+
+        Returns:
+            The keyword of the first function that ends, and its result. If that function raises an
+            exception, `race` raises the exception.
         """
         return tuple(_unpack(finish(races.race(self._run, name, branches))))
 
@@ -199,9 +273,33 @@ class Job(BaseJob):
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> T:
-        """Return the result of a function, or raise `TimeoutError`. This is a `race` against time.
+        """Call a function with a deadline. This is a `Job.race` against the time.
 
-        The time goes on while the job sleeps or waits inside of the function.
+        >>> @jobs.task
+        ... def review(job):
+        ...     try:
+        ...         return job.timeout("decision", "3d", job.wait_for, "approval")
+        ...     except TimeoutError:
+        ...         return "expired"
+        >>> with LocalJobs(jobs) as local:
+        ...     handle = review.start()
+        ...     local.advance(days=3)
+        ...     handle.result()
+        'expired'
+
+        Args:
+            name: The name of the race, which no step of this job may have.
+            seconds: The `Duration` that the function may take. The time also passes while the job
+                sleeps or waits inside the function.
+            function: The function to call. It may have steps and waits.
+            *args: The positional arguments of the function.
+            **kwargs: The keyword arguments of the function.
+
+        Returns:
+            The result of the function.
+
+        Raises:
+            TimeoutError: The function has not ended in time.
         """
         result: T = _unpack(finish(self._timeout(name, seconds, function, args, kwargs)))
         return result
@@ -209,20 +307,79 @@ class Job(BaseJob):
     def sleep(
         self, name: str, /, seconds: Duration = 0, *, former_name: str | None = None, **units: float
     ) -> None:
-        """Continue after this time, on any worker. `units` are the keywords of `timedelta`."""
+        """Pause the job. The job occupies no worker meanwhile, and continues on any worker.
+
+        >>> @jobs.task
+        ... def trial(job):
+        ...     job.sleep("trial period", days=30)
+        ...     return "ended"
+        >>> with LocalJobs(jobs) as local:
+        ...     handle = trial.start()
+        ...     local.advance(days=30)
+        ...     handle.result()
+        'ended'
+
+        Args:
+            name: The name of the sleep, which no step of this job may have.
+            seconds: The `Duration` of the sleep.
+            former_name: The earlier name of a renamed sleep.
+            **units: The length as keywords of `timedelta`, such as `days=30`.
+        """
         _unpack(finish(self._sleep(name, _seconds("seconds", seconds, units), former_name)))
 
     def wait_for(self, name: str, /, timeout: Duration | None = None, **units: float) -> Any:
-        """Return the value of the signal `name`, once it is there. This occupies no worker.
+        """Wait for a signal from `Handle.signal`. The job occupies no worker meanwhile.
 
-        Raise `TimeoutError` after `timeout`, or after the `units` of `timedelta`.
+        >>> @jobs.task
+        ... def review(job):
+        ...     return job.wait_for("approval", days=3)
+        >>> with LocalJobs(jobs):
+        ...     handle = review.start()
+        ...     handle.signal("approval", "by ada")
+        ...     handle.result()
+        True
+        'by ada'
+
+        Args:
+            name: The name of the signal. The signal may have arrived before the wait.
+            timeout: The longest wait, as a `Duration`. By default, there is no limit.
+            **units: The timeout as keywords of `timedelta`, such as `days=3`.
+
+        Returns:
+            The value of the signal.
+
+        Raises:
+            TimeoutError: The signal has not arrived in time.
         """
         return _unpack(finish(self._run.wait(Wait.of_one(name, SIGNAL, _timeout(timeout, units)))))
 
     def wait_for_any(
         self, name: str, signals: Iterable[str], /, timeout: Duration | None = None, **units: float
     ) -> tuple[str, Any]:
-        """Return the name and the value of the first of these signals, as `wait_for` does."""
+        """Wait for the first of several signals. The job occupies no worker meanwhile.
+
+        >>> @jobs.task
+        ... def review(job):
+        ...     return job.wait_for_any("decision", ["approved", "rejected"])
+        >>> with LocalJobs(jobs):
+        ...     handle = review.start()
+        ...     handle.signal("rejected", "too dear")
+        ...     handle.result()
+        True
+        ('rejected', 'too dear')
+
+        Args:
+            name: The name of the wait, which no step of this job may have.
+            signals: The names of up to 100 signals.
+            timeout: The longest wait, as a `Duration`. By default, there is no limit.
+            **units: The timeout as keywords of `timedelta`, such as `days=3`.
+
+        Returns:
+            The name and the value of the signal.
+
+        Raises:
+            TimeoutError: None of the signals has arrived in time.
+        """
         return tuple(_unpack(finish(self._wait_for_any(name, signals, _timeout(timeout, units)))))
 
     @overload
@@ -232,9 +389,29 @@ class Job(BaseJob):
     @overload
     def result_of(self, name: str, handle: str, /) -> Any: ...
     def result_of(self, name: str, handle: Any, /) -> Any:
-        """Return the result of another job of the queue, by handle or id. This occupies no worker.
+        """Wait for another job of the same queue. This job occupies no worker meanwhile.
 
-        Raise `JobFailedError`, `JobCancelledError` or `NoSuchJobError`, as a failure of this step.
+        >>> @jobs.task
+        ... def close_month(job):
+        ...     child = invoice.start("bob", id=f"{job.id}-bob")
+        ...     return job.result_of("invoice", child)
+        >>> with LocalJobs(jobs):
+        ...     close_month.start().result()
+        'invoice for bob'
+
+        Each of the errors below counts as a failure of this step.
+
+        Args:
+            name: The name of the wait, which no step of this job may have.
+            handle: The `Handle` or the id of the other job.
+
+        Returns:
+            The result of the other job.
+
+        Raises:
+            JobFailedError: The other job is dead.
+            JobCancelledError: The other job was cancelled.
+            NoSuchJobError: The other job does not exist.
         """
         return self.results_of(name, [handle])[0]
 
@@ -246,16 +423,41 @@ class Job(BaseJob):
         *,
         return_exceptions: bool = False,
     ) -> list[Any]:
-        """Wait until all these jobs have ended, and return their results. This is one step.
+        """Wait until several jobs of the same queue have ended. The wait counts as one step.
 
-        Raise the error of the first one without a result, or return the errors in their places.
+        >>> @jobs.task
+        ... def close_month(job, customers):
+        ...     children = [invoice.start(it, id=f"{job.id}-{it}") for it in customers]
+        ...     return job.results_of("invoices", children)
+        >>> with LocalJobs(jobs):
+        ...     close_month.start(["ada", "bob"]).result()
+        ['invoice for ada', 'invoice for bob']
+
+        Args:
+            name: The name of the wait, which no step of this job may have.
+            handles: The handles or the ids of the other jobs.
+            return_exceptions: Whether to put the error of a job without a result into the list. By
+                default, the first such error is raised, as by `Job.result_of`.
+
+        Returns:
+            A list of the results, in the order of `handles`.
         """
         pending = self._results_of(name, handles, return_exceptions=return_exceptions)
         return list(_unpack(finish(pending)))
 
 
 class AsyncJob(BaseJob):
-    """The job of an `async def` task. It has the same methods as `Job`, but `await` them."""
+    """The first argument of an `async def` task. It has the methods of `Job`, which you await.
+
+    >>> @jobs.task
+    ... async def total(job, prices):
+    ...     return await job.step("add up", asyncio.to_thread, sum, prices)
+    >>> with LocalJobs(jobs):
+    ...     total.start([3, 4]).result()
+    7
+
+    The task runs in the event loop of its worker, so its steps must not block.
+    """
 
     @overload
     async def step(
@@ -282,7 +484,7 @@ class AsyncJob(BaseJob):
     async def step(
         self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any
     ) -> Any:
-        """Call a function, await its result if need be, and store that. It runs at least once."""
+        """Do `Job.step`. If the function returns an awaitable, the step awaits it."""
         return _unpack(await self._step(name, function, args, kwargs))
 
     def step_with(
@@ -325,7 +527,7 @@ class AsyncJob(BaseJob):
     async def sleep(
         self, name: str, /, seconds: Duration = 0, *, former_name: str | None = None, **units: float
     ) -> None:
-        """Continue after this time, on any worker. `units` are the keywords of `timedelta`."""
+        """Pause the job without occupying a worker, as `Job.sleep` does."""
         _unpack(await self._sleep(name, _seconds("seconds", seconds, units), former_name))
 
     async def wait_for(self, name: str, /, timeout: Duration | None = None, **units: float) -> Any:
@@ -335,7 +537,7 @@ class AsyncJob(BaseJob):
     async def wait_for_any(
         self, name: str, signals: Iterable[str], /, timeout: Duration | None = None, **units: float
     ) -> tuple[str, Any]:
-        """Return the name and the value of the first of these signals."""
+        """Return the name and the value of the first signal, as `Job.wait_for_any` does."""
         return tuple(_unpack(await self._wait_for_any(name, signals, _timeout(timeout, units))))
 
     @overload

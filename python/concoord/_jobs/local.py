@@ -27,18 +27,29 @@ if TYPE_CHECKING:
 
 
 class LocalJobs:
-    """During a `with` block, a proxy of `Jobs` uses a queue in this process.
+    """Runs the jobs of a queue in the process of a unit test, during a `with` block.
 
     >>> with LocalJobs(jobs) as local:
-    ...     handle = invoice.start("bob")
+    ...     first, second = invoice.start("ada"), invoice.start("bob", delay="3d")
+    ...     local.run()
+    ...     print(first.status(), second.status())
     ...     local.advance(days=3)
-    ...     assert handle.result() == "receipt for bob"
+    ...     print(second.result())
+    done sleeping
+    invoice for bob
 
-    Jobs run one at a time, and only inside of `run`, `advance` and `handle.result`.
+    Inside the block, the proxy `jobs` uses a queue in memory instead of its folder or cluster. The
+    jobs run one at a time, and only inside `run`, `advance` and `Handle.result`.
     """
 
     def __init__(self, jobs: Registry, objects: LocalObjects | None = None) -> None:
-        """Pass `objects` if its classes start jobs. It must host `Jobs`."""
+        """Prepare the queue in memory.
+
+        Args:
+            jobs: The `Jobs` that has your tasks.
+            objects: Your `LocalObjects`, if their methods call `concoord.start_job`. They must host
+                the class `concoord.object.jobs.Jobs`.
+        """
         self.objects = objects or LocalObjects(Jobs)
         self._jobs: Any = jobs
         self._client = _Client(self.objects, jobs._client.name)
@@ -55,7 +66,7 @@ class LocalJobs:
         self._jobs._call = self._remote_call
 
     def run(self) -> None:
-        """Run jobs in this thread until none is ready."""
+        """Run jobs in this thread until no job is ready."""
         for task, run in self._ready():
             if task.is_async:
                 contextvars.Context().run(asyncio.run, execution.in_loop(task, run))
@@ -63,7 +74,14 @@ class LocalJobs:
                 contextvars.Context().run(execution.in_thread, task, run, asyncio.run)
 
     async def run_async(self) -> None:
-        """Do `run` in a test that has an event loop."""
+        """Do `LocalJobs.run` in a test that has an event loop.
+
+        >>> with LocalJobs(jobs) as local:
+        ...     handle = invoice.start("bob")
+        ...     asyncio.run(local.run_async())
+        ...     handle.status()
+        'done'
+        """
         for task, run in self._ready():
             work = (
                 execution.in_loop(task, run)
@@ -73,7 +91,10 @@ class LocalJobs:
             await contextvars.Context().run(asyncio.create_task, work)
 
     def advance(self, seconds: Duration = 0, **units: float) -> None:
-        """Run the ready jobs, let this time pass, and run those that are ready then."""
+        """Run the ready jobs, let time pass, and run the jobs that are ready then.
+
+        The parameters are those of `LocalObjects.advance`.
+        """
         self.run()
         self.objects.advance(seconds, **units)
         self.run()

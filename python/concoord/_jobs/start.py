@@ -31,11 +31,38 @@ def start_job(
     per_key: int | None = _NOT_GIVEN,
     **kwargs: Any,
 ) -> str:
-    """Start a job as part of the running atomic method, and return its id.
+    """Start a job as part of the running atomic method.
 
-    If the method raises, the job was never started. `per_key` is how many jobs of this task with
-    this `key` may run at once, if that is not to be the limit of the task. The other options are
-    the same as for `Task.start`.
+    >>> from concoord.object.jobs import Jobs
+    >>> @concoord.atomic
+    ... class Cart:
+    ...     def check_out(self):
+    ...         customer = concoord.object_name()
+    ...         return concoord.start_job("billing", "invoice", customer, id=f"cart-{customer}")
+    >>> LocalObjects(Cart, Jobs).get(Cart, "ada").check_out()
+    'cart-ada'
+
+    If the method raises an exception, the job was never started. So the job exists exactly if the
+    changes of the method do.
+
+    Args:
+        queue: The name of the queue.
+        task: The name of the task.
+        *args: The positional arguments of the task.
+        id: The id of the job. If the queue has a job with this id, no other job is started.
+        delay: The `Duration` after which the job begins.
+        priority: Ready jobs with a greater priority run first.
+        key: At most `per_key` jobs of the task with this key run at once.
+        per_key: That limit for this job. The default is the `per_key` of the task.
+        **kwargs: The keyword arguments of the task.
+
+    Returns:
+        The id of the job, as `Jobs.handle` takes it.
+
+    Raises:
+        RuntimeError: The running method is not atomic, or the cluster lacks the class `Jobs`. Add
+            that class with `concoord upgrade Jobs`.
+        ValueError: A job with this id exists, and belongs to another task.
     """
     jobs = get(hosted_class(JOBS, "concoord.start_job"), queue)
     if rules.current.limits_encoding:

@@ -175,7 +175,7 @@ class Registry:
 
     @functools.cached_property
     def tasks(self) -> dict[str, BaseTask]:
-        """The tasks that a worker of this proxy runs, by their names."""
+        """A dict with the tasks that a worker of this proxy runs, by their names."""
         return {}
 
     @functools.cached_property
@@ -183,9 +183,25 @@ class Registry:
         return []
 
     def around(self, hook: Hook, /) -> Hook:
-        """Run code around each run of each task. The first hook is the outermost.
+        """Run code around each run of each task. Use this method as a decorator.
 
-        `hook` gets the job. It is a generator that yields once, or returns a context manager.
+        >>> @jobs.around
+        ... def announce(job):
+        ...     print("running", job.task)
+        ...     yield
+        >>> with LocalJobs(jobs):
+        ...     invoice.start("bob").result()
+        running invoice
+        'invoice for bob'
+
+        The first registered hook is the outermost. A hook can't suppress an exception of the task.
+
+        Args:
+            hook: A function that takes the `Job`. The function is a generator that yields once, or
+                returns a context manager.
+
+        Raises:
+            TypeError: The hook is an `async def`.
         """
         inner = inspect.unwrap(hook)
         if inspect.isasyncgenfunction(inner) or inspect.iscoroutinefunction(inner):

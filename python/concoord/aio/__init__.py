@@ -1,15 +1,19 @@
-"""Proxies for asyncio: `await` each call.
+"""The interface for asyncio: await each call.
 
->>> from concoord.aio import Counter, Lock
->>> async def work():
-...     async with Lock("127.0.0.1:14000", name="deploy") as token:
-...         hits = Counter("127.0.0.1:14000", name="hits")
-...         await hits.increment()
+>>> from concoord.aio import Lock
+>>> async def main():
+...     with concoord.aio.open("./data", shop) as db:
+...         async with db.get(Lock, "payroll"):
+...             return await db.get(Account, "alice").deposit(50)
+>>> asyncio.run(main())
+50
 
-Each built-in class has a proxy class of the same name here, as have `Jobs`, `RateLimiter` and
-`Schedule`. `proxy_for` creates the proxy class of any other class. Each task is a separate caller:
-a lock that one task acquired is not held by another. If a task is cancelled during a call, the
-client cancels the call, or undoes it if it has already acquired a lock or taken an item.
+Each built-in class has a proxy class of the same name in `concoord.aio`, as have `Jobs`,
+`RateLimiter` and `Schedule`. Parameters, results and errors are the same as without asyncio.
+
+Each asyncio task is a separate caller: a lock that one task has acquired is not held by another
+task. If a task is cancelled during a call, the client cancels the call. If the call has already
+acquired a lock or taken an item, the client undoes that.
 """
 
 from __future__ import annotations

@@ -48,19 +48,36 @@ _Reply = Coroutine[Any, Any, T]
 
 
 class Handle(BaseHandle[_Reply[bool]], Generic[R]):
-    """Refers to a job. Its methods raise `NoSuchJobError` if the job does not exist."""
+    """A `Handle` for asyncio. Await each of its methods.
+
+    >>> async def main():
+    ...     with concoord.aio.open("./data", shop) as db:
+    ...         handle = await db.jobs("billing").start("invoice", ["bob"])
+    ...         return await handle.cancel(), await handle.status()
+    >>> asyncio.run(main())
+    (True, 'cancelled')
+    """
 
     async def result(self, timeout: Duration | None = None) -> R:
-        """Wait for the result. Raise `JobFailedError`, `JobCancelledError` or `TimeoutError`."""
+        """Wait until the job has ended, and return its result, as `Handle.result` does."""
         return cast("R", await self._result(timeout))
 
     async def status(self) -> State:
-        """Return the state of the job."""
+        """Return the state of the job, as `Handle.status` does."""
         return cast("State", (await self._outcome())[0])
 
 
 class Task(tasks.BaseTask, Generic[P, R]):
-    """A function that workers run as a job."""
+    """A `Task` for asyncio. Await `start`.
+
+    >>> async def main():
+    ...     with concoord.aio.open("./data", shop) as db:
+    ...         task = db.jobs("billing").task(invoice.function)
+    ...         handle = await task.start("bob", id="invoice-17")
+    ...         return handle.id
+    >>> asyncio.run(main())
+    'invoice-17'
+    """
 
     def _signature(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Let type checkers compare the task with `Positional`. Nothing calls this."""
@@ -84,13 +101,13 @@ class Task(tasks.BaseTask, Generic[P, R]):
         self: Positional[Unpack[Ts], T], *args: Unpack[Ts], **options: Unpack[StartOptions]
     ) -> Handle[T]: ...
     async def start(self: Any, *args: Any, **kwargs: Any) -> Any:  # type: ignore[misc]
-        """Start a job with these arguments. `id`, `delay`, `priority` and `key` are options."""
+        """Start a job with these arguments and options, as `Task.start` does."""
         return await self._start(args, kwargs)
 
     def start_with(
         self, **options: Unpack[StartOptions]
     ) -> Callable[P, Coroutine[Any, Any, Handle[R]]]:
-        """Return a function that starts a job with these options, and the task's arguments."""
+        """Return a function that starts a job, as `Task.start_with` does. Await its call."""
         return functools.partial(self._start_with, options)
 
     def handle(self, id: str) -> Handle[R]:
@@ -112,7 +129,22 @@ class Jobs(
     tasks.Registry,
     QueueCalls[_Reply[dict[str, Any]], _Reply[dict[str, Any] | None], _Reply[None]],
 ):
-    """`concoord.proxy.jobs.Jobs` for asyncio: `handle = await invoice.start("bob")`."""
+    """A `Jobs` for asyncio. `aio.Session.jobs` returns such a queue.
+
+    >>> async def main():
+    ...     with concoord.aio.open("./data", shop) as db:
+    ...         jobs = db.jobs("billing")
+    ...
+    ...         @jobs.task
+    ...         async def total(job, prices):
+    ...             return await job.step("add up", sum, prices)
+    ...
+    ...         async with jobs.worker():
+    ...             handle = await total.start([3, 4])
+    ...             return await handle.result(timeout=60)
+    >>> asyncio.run(main())
+    7
+    """
 
     _class = JOBS
 
@@ -143,7 +175,7 @@ class Jobs(
     @overload
     def task(self, function: None = None, /, **options: Unpack[TaskOptions]) -> _Decorator: ...
     def task(self, function: Any = None, /, **options: Unpack[TaskOptions]) -> Any:
-        """Make a function a task. Unless it is an `async def`, it runs in a thread."""
+        """Do `Jobs.task`. A function that is no `async def` runs in a thread."""
         return self._register(Task, function, options)
 
     async def start(
@@ -155,7 +187,7 @@ class Jobs(
         per_key: int | None = None,
         **options: Unpack[StartOptions],
     ) -> Handle[Any]:
-        """Start a job by the name of its task. It takes the same options as `Task.start`."""
+        """Start a job by the name of its task, as `Jobs.start` does."""
         arguments = tasks.start_arguments(task, args, kwargs, per_key, options)
         await self._call("start", task, **arguments)
         return Handle(self, arguments["id"])
@@ -182,14 +214,17 @@ class Jobs(
     async def run_forever(
         self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS
     ) -> None:
-        """Run up to `concurrency` jobs at once in this event loop. Cancelling hands them back."""
+        """Run up to `concurrency` jobs at once in this event loop, until the task is cancelled.
+
+        The worker then hands its jobs back to the queue, as `Jobs.run_forever` does after a signal.
+        """
         await Worker(self, concurrency, grace).run()
 
     @contextlib.asynccontextmanager
     async def worker(
         self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS
     ) -> AsyncIterator[None]:
-        """Run jobs in the background during an `async with` block. Its end hands them back."""
+        """Run jobs in the background during an `async with` block, as `Jobs.worker` does."""
         worker = Worker(self, concurrency, grace)
         running = asyncio.create_task(logged(worker))
         try:

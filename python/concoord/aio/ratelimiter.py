@@ -19,7 +19,15 @@ __all__ = ["RateLimiter"]
 
 
 class RateLimiter(Proxy):
-    """`concoord.proxy.ratelimiter.RateLimiter` for asyncio: `async with limiter:`."""
+    """A `RateLimiter` for asyncio. Await each of its methods.
+
+    >>> from concoord.aio import RateLimiter
+    >>> async def main():
+    ...     async with RateLimiter(session=db, name="github", rate=5000, per="1h"):
+    ...         print("fetch the issues")
+    >>> asyncio.run(main())
+    fetch the issues
+    """
 
     __slots__ = ("_limit",)
 

@@ -40,10 +40,14 @@ _Reply = Coroutine[Any, Any, None]
 
 
 class Schedule(BaseSchedule[_Reply], Proxy):
-    """`concoord.proxy.schedule.Schedule` for asyncio.
+    """A `Schedule` for asyncio. Await each of its methods.
 
-    >>> report = Schedule("127.0.0.1:14000", name="report", cron="0 3 * * *")
-    >>> await report.run_forever(send_report)
+    >>> from concoord.aio import Schedule
+    >>> async def main():
+    ...     report = Schedule(session=db, name="report", cron="0 3 * * *")
+    ...     return (await report.next_due()).hour
+    >>> asyncio.run(main())
+    3
     """
 
     __slots__ = ("_calls",)
@@ -63,7 +67,7 @@ class Schedule(BaseSchedule[_Reply], Proxy):
         catch_up: CatchUp = True,
         replace: bool = True,
     ) -> None:
-        """Check the rule. The first call of a method, or `async with`, sets it."""
+        """Check the rule. The first call of a method, or `async with`, stores the rule."""
         rule = StoredRule.from_arguments(every, cron, timezone, catch_up=catch_up)
         super().__init__(bootstrap, timeout, name, session)
         self._calls = _AwaitedCalls(self._client, rule, replace=replace)
@@ -109,7 +113,7 @@ class Schedule(BaseSchedule[_Reply], Proxy):
     ) -> None:
         """Await `job(run)` for each due time that this task gets, until the proxy is closed.
 
-        It takes the same arguments as the blocking proxy. A job that exceeds `time_limit` is also
+        The parameters are those of `Schedule.run_forever`. A job that exceeds `time_limit` is also
         cancelled. If this task is cancelled during a job, the run is released.
         """
         limits = max_failures, retry_delay, time_limit
@@ -132,7 +136,16 @@ class Schedule(BaseSchedule[_Reply], Proxy):
 
 
 class Run(BaseRun[_Reply]):
-    """One attempt at a due time: `async with run:` completes it, or releases it after an error."""
+    """A `Run` for asyncio. `async with` completes the run, or releases it after an exception.
+
+    >>> from concoord.aio import Schedule
+    >>> async def main():
+    ...     schedule = Schedule(session=db, name="clean up", every=1)
+    ...     async with await schedule.take() as run:
+    ...         return run.attempt
+    >>> asyncio.run(main())
+    1
+    """
 
     async def __aenter__(self) -> Self:
         """Return the run."""

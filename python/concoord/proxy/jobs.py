@@ -46,19 +46,59 @@ T = TypeVar("T")
 
 
 class Handle(BaseHandle[bool], Generic[R]):
-    """Refers to a job. Its methods raise `NoSuchJobError` if the job does not exist."""
+    """Refers to one job. `Task.start` and `Jobs.handle` return a handle.
+
+    >>> handle = invoice.start("bob", id="invoice-17")
+    >>> handle.id, handle.queue
+    ('invoice-17', 'billing')
+
+    `id` is the id of the job, and `queue` is the name of its queue. Each method raises
+    `NoSuchJobError` if the job does not exist.
+    """
 
     def result(self, timeout: Duration | None = None) -> R:
-        """Wait for the result. Raise `JobFailedError`, `JobCancelledError` or `TimeoutError`."""
+        """Wait until the job has ended, and return the result of its task.
+
+        >>> with jobs.worker():
+        ...     invoice.start("bob").result(timeout=60)
+        'invoice for bob'
+
+        In a task, use `Job.result_of` instead, which frees the worker during the wait.
+
+        Args:
+            timeout: The longest wait, as a `Duration`. By default, there is no limit.
+
+        Raises:
+            JobFailedError: The job is dead.
+            JobCancelledError: The job was cancelled.
+            TimeoutError: The job has not ended in time. The job continues.
+        """
         return cast("R", finish(self._result(timeout)))
 
     def status(self) -> State:
-        """Return the state of the job."""
+        """Return the state of the job.
+
+        >>> invoice.start("bob", delay="1h").status()
+        'sleeping'
+
+        - `"ready"`: the job waits for a worker, or for a limit such as `concurrency`.
+        - `"running"`: a worker runs the job.
+        - `"sleeping"`: the job waits for the end of a delay, a sleep or a backoff.
+        - `"waiting"`: the job waits for a signal, or for other jobs.
+        - `"done"`, `"dead"` or `"cancelled"`: the job has ended.
+        """
         return cast("State", finish(self._outcome())[0])
 
 
 class Task(tasks.BaseTask, Generic[P, R]):
-    """A function that workers run as a job."""
+    """A function that workers run as a job. `Jobs.task` turns a function into a task.
+
+    >>> invoice.name, invoice.queue
+    ('invoice', 'billing')
+
+    `name` is the name of the task, `queue` is the name of its queue, and `function` is the
+    undecorated function.
+    """
 
     def _signature(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Let type checkers compare the task with `Positional`. Nothing calls this."""
@@ -80,24 +120,57 @@ class Task(tasks.BaseTask, Generic[P, R]):
         self: Positional[Unpack[Ts], T], *args: Unpack[Ts], **options: Unpack[StartOptions]
     ) -> Handle[T]: ...
     def start(self: Any, *args: Any, **kwargs: Any) -> Any:  # type: ignore[misc]
-        """Start a job with these arguments. Four keyword arguments are options instead.
+        """Start a job that runs the task with these arguments.
 
-        - `id`: if a job with this id exists, no other is started, and the handle refers to it.
-        - `delay`: the job begins after this time.
-        - `priority`: ready jobs with a greater one run first. The default is 0.
-        - `key`: at most `per_key` jobs of the task with this key run at once.
+        >>> handle = invoice.start("bob", id="invoice-17", delay="10m")
+        >>> handle.status()
+        'sleeping'
+
+        Four keywords are options of the job. If your function has a parameter with one of these
+        names, use `Task.start_with`.
+
+        Args:
+            *args: The positional arguments of the function, after its first parameter.
+            **kwargs: The keyword arguments of the function, and any of the following options.
+            id: The id of the job. If the queue has a job with this id, in any state, no other job
+                is started, and the handle refers to the existing job. The default is a random id.
+            delay: The `Duration` after which the job begins.
+            priority: Ready jobs with a greater priority run first. The default is 0.
+            key: At most `per_key` jobs of the task with this key run at once.
+
+        Returns:
+            The `Handle` of the job.
+
+        Raises:
+            TypeError: The arguments don't fit the function, or can't be sent.
+            ValueError: A job with this id exists, and belongs to another task.
         """
         return self._start(args, kwargs)
 
     def start_with(self, **options: Unpack[StartOptions]) -> Callable[P, Handle[R]]:
-        """Return a function that starts a job with these options. All its arguments go to the task.
+        """Return a function that starts a job with these options.
 
-        Unlike `start`, this lets type checkers accept keyword arguments together with options.
+        >>> invoice.start_with(id="invoice-17")(customer="bob").id
+        'invoice-17'
+
+        Unlike `Task.start`, this form lets type checkers accept keyword arguments together with
+        options.
+
+        Args:
+            **options: `id`, `delay`, `priority` and `key`, as for `Task.start`.
+
+        Returns:
+            A function that passes all its arguments to the task, and returns a `Handle`.
         """
         return functools.partial(self._start_with, options)
 
     def handle(self, id: str) -> Handle[R]:
-        """Return the handle of a job of this task, without a call."""
+        """Return the `Handle` of the job of this task that has this id. This method makes no call.
+
+        >>> _ = invoice.start("bob", id="invoice-17")
+        >>> invoice.handle("invoice-17").status()
+        'ready'
+        """
         return Handle(self._jobs, id)
 
 
@@ -111,16 +184,23 @@ class _Decorator(Protocol):
 
 
 class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | None, None]):
-    """A queue of jobs that outlive their workers.
+    """A queue of jobs that outlive their workers. `Session.jobs` returns a queue.
 
-    >>> jobs = Jobs("127.0.0.1:14000", name="billing")
+    >>> jobs = db.jobs("billing")
     >>> @jobs.task(max_attempts=5)
-    ... def invoice(job: Job, customer: str) -> str:
-    ...     return job.step("charge", charge, customer)
-    >>> invoice.start("bob", id="invoice-17").result(timeout=60)
+    ... def greet(job, customer):
+    ...     return job.step("compose", str.format, "hello, {}", customer)
+    >>> list(jobs.tasks)
+    ['greet']
+    >>> with jobs.worker():
+    ...     greet.start("bob").result(timeout=60)
+    'hello, bob'
 
-    The first call connects, so a module can create the proxy when it is imported. The replicas must
-    host the class: `-o concoord.object.jobs.Jobs`.
+    A task is a function, and a job is one stored request to run a task. A worker is a process that
+    takes jobs from the queue and runs them. If a worker dies, another worker continues its jobs
+    after their last stored step.
+
+    Each folder hosts the class `Jobs`. Add the class to a cluster with `concoord upgrade Jobs`.
     """
 
     _class = JOBS
@@ -135,7 +215,10 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         strict_steps: bool = False,
         **arguments: Any,
     ) -> None:
-        """Take the arguments of any proxy. `strict_steps` is the default for its tasks."""
+        """Take the parameters of `Proxy`, and the default of `strict_steps` for the queue's tasks.
+
+        The first call connects, so a module can create the proxy while it is imported.
+        """
         super().__init__(bootstrap, timeout, name, session, **arguments)
         self._strict_steps = strict_steps
 
@@ -143,7 +226,11 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         return Client.lazy(bootstrap, timeout, type(self), name)
 
     def connect_to(self, bootstrap: str) -> None:
-        """Use another cluster from now on, such as that of a test. The tasks stay."""
+        """Use the cluster at these addresses from now on, for example in a test. The tasks stay.
+
+        >>> jobs.connect_to("127.0.0.1:14000")
+        >>> jobs.close()
+        """
         self._own_session(self._new_client(bootstrap, self._client.timeout, self._client.name))
 
     @overload
@@ -155,18 +242,41 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
     @overload
     def task(self, function: None = None, /, **options: Unpack[TaskOptions]) -> _Decorator: ...
     def task(self, function: Any = None, /, **options: Unpack[TaskOptions]) -> Any:
-        """Make a function a task. Its first parameter gets a `Job`, or an `AsyncJob`.
+        """Turn a function into a task of this queue. Use this method as a decorator.
 
-        - `name`: by default that of the function. Jobs refer to their task by it.
-        - `max_attempts`: the job is dead after this many exceptions, deaths or timeouts. Default 3.
-        - `backoff`, `max_backoff`: the time before the second attempt, which then doubles up to
-          the limit. Each wait is a random part of that, at least half. Defaults 1 s and 1 h.
-        - `time_limit`: how long the job may stay on a worker.
-        - `concurrency`: how many jobs of the task may run at once, on all workers together.
-        - `per_key`: the same for its jobs with one `key`. Default 1.
-        - `strict_steps`: a failure is final once a step that depends on it has begun, and a run
-          that has skipped a stored step begins no new step. Default: the option of the proxy.
-          If the proxy is strict, the next item of a loop makes a failure final, too.
+        >>> @jobs.task(max_attempts=5, backoff="10s", time_limit="5m")
+        ... def remind(job, customer):
+        ...     job.sleep("grace period", days=3)
+        ...     job.step("send", print, "please pay,", customer)
+
+        Args:
+            function: The function. Its first parameter gets a `Job`, or an `AsyncJob` if the
+                function is an `async def`.
+            **options: Any of the following keywords.
+            name: The name by which jobs refer to the task. The default is the name of the function.
+            max_attempts: The job is dead after this many exceptions, timeouts or deaths of its
+                worker. The default is 3.
+            backoff: The `Duration` before the second attempt, which doubles for each further
+                attempt. Each wait is a random part of that time, at least half. The default is one
+                second.
+            max_backoff: The limit of that doubling. The default is one hour.
+            time_limit: How long the job may stay on a worker between its sleeps. By default, there
+                is no limit.
+            concurrency: How many jobs of the task may run at once, on all workers together. By
+                default, there is no limit.
+            per_key: How many jobs of the task with the same `key` may run at once. The default is
+                1.
+            strict_steps: Whether to keep a job from taking two different branches. With this
+                option, a failed step does not run again once a step that depends on the failure has
+                begun, such as a refund in an `except` block. And a run that has skipped a stored
+                step begins no new step. The default is the `strict_steps` of the queue. If the
+                queue is strict, the next item of a loop makes a failure final, too.
+
+        Returns:
+            A `Task`. With only options, a decorator that returns a `Task`.
+
+        Raises:
+            TypeError: The function has no parameter for the job.
         """
         return self._register(Task, function, options)
 
@@ -179,42 +289,103 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         per_key: int | None = None,
         **options: Unpack[StartOptions],
     ) -> Handle[Any]:
-        """Start a job by the name of its task. It takes the same options as `Task.start`."""
+        """Start a job by the name of its task, in a program that can't import the task.
+
+        >>> jobs.start("invoice", ["bob"], id="invoice-17").status()
+        'ready'
+
+        Args:
+            task: The name of the task.
+            args: The positional arguments of the task, as a list or a tuple.
+            kwargs: The keyword arguments of the task, as a dict.
+            per_key: How many jobs with this job's `key` may run at once. The default is the
+                `per_key` of the task.
+            **options: `id`, `delay`, `priority` and `key`, as for `Task.start`.
+
+        Returns:
+            The `Handle` of the job.
+
+        Raises:
+            ValueError: A job with this id exists, and belongs to another task.
+        """
         arguments = tasks.start_arguments(task, args, kwargs, per_key, options)
         self._call("start", task, **arguments)
         return Handle(self, arguments["id"])
 
     def handle(self, id: str) -> Handle[Any]:
-        """Return the handle of a job, without a call."""
+        """Return the `Handle` of the job with this id. This method makes no call.
+
+        >>> _ = invoice.start("bob", id="invoice-17")
+        >>> jobs.handle("invoice-17").status()
+        'ready'
+        """
         return Handle(self, id)
 
     def pause(self) -> bool:
-        """Give no further job to workers. Return False if the queue was paused already."""
+        """Give no further job to workers until `Jobs.resume`. Running jobs continue.
+
+        >>> jobs.pause(), jobs.pause()
+        (True, False)
+        >>> jobs.resume()
+        True
+
+        Returns:
+            False if the queue was paused already, and otherwise True.
+        """
         return cast("bool", finish(self._call_new("pause")))
 
     def resume(self) -> bool:
-        """End a pause. Return False if there was none."""
+        """End the pause of the queue.
+
+        >>> jobs.resume()
+        False
+
+        Returns:
+            False if the queue was not paused, and otherwise True.
+        """
         return cast("bool", finish(self._call_new("resume")))
 
     def workers(self) -> list[dict[str, Any]]:
-        """Return the workers, each with its tasks and the number of its jobs."""
+        """Return the workers of the queue.
+
+        >>> db.jobs("mail").workers()
+        []
+
+        Returns:
+            A list with a dict for each worker. The dict has the worker's `name`, the time `since`
+            which it works, its `tasks`, and the number of its `running` jobs.
+        """
         return cast("list[dict[str, Any]]", finish(self._call_new("workers")))
 
     def _retry_failed_steps(self, id: str) -> Any:
         return finish(self._call_new("retry_failed_steps", id))
 
     def run_forever(self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS) -> None:
-        """Run up to `concurrency` jobs at once until SIGTERM or Ctrl-C. Then hand them back.
+        """Make this process a worker, which runs jobs until SIGTERM or Ctrl-C.
 
-        Running steps have the time `grace` to end, or until a second signal.
+        >>> jobs.run_forever(concurrency=20)  # doctest: +SKIP
 
-        Outside of the main thread, it runs until the proxy is closed. Failures and the loss of
-        contact with the cluster are logged to `concoord.jobs`.
+        After the signal, the worker begins no further step, and hands its jobs back to the queue.
+        Outside of the main thread, the worker runs until the proxy is closed. Failures and the loss
+        of contact with the cluster go to the logger `concoord.jobs`.
+
+        Args:
+            concurrency: How many jobs this worker runs at once.
+            grace: The `Duration` that running steps get to finish after the signal. A second signal
+                ends that time at once.
         """
         run_until_signal(self, concurrency, grace)
 
     def worker(
         self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS
     ) -> AbstractContextManager[None]:
-        """Run jobs in the background during a `with` block. Its end hands them back."""
+        """Run jobs in the background during a `with` block.
+
+        >>> with jobs.worker(concurrency=2):
+        ...     invoice.start("bob").result(timeout=60)
+        'invoice for bob'
+
+        The end of the block stops the worker, which hands its jobs back to the queue. The
+        parameters are those of `Jobs.run_forever`.
+        """
         return in_thread(self, concurrency, grace)

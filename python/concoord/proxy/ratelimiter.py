@@ -26,11 +26,17 @@ __all__ = ["RateLimiter"]
 class RateLimiter(Proxy):
     """One rate limit for all processes that use the same name.
 
-    >>> github = RateLimiter("127.0.0.1:14000", name="github", rate=5000, per=3600)
+    >>> from concoord.proxy import RateLimiter
+    >>> github = db.get(RateLimiter, "github", rate=5000, per="1h")
     >>> with github:
-    ...     fetch_issues()
+    ...     print("fetch the issues")
+    fetch the issues
 
-    The replicas must host the class: `-o concoord.object.ratelimiter.RateLimiter`.
+    `with` waits for one unit of the default key. Each key, such as the name of a customer, has its
+    own limit.
+
+    Each folder hosts the class `RateLimiter`. Add the class to a cluster with
+    `concoord upgrade RateLimiter`.
     """
 
     __slots__ = ("_limit",)
@@ -48,12 +54,21 @@ class RateLimiter(Proxy):
         per: Duration = 1,
         burst: int = 1,
     ) -> None:
-        """Allow each key `rate` units in `per` seconds. `Proxy` explains the other arguments.
+        """Set the limit. The first call connects, so a program can start during an outage.
 
-        The first call connects to the replicas, so a program can start while they are down.
+        Args:
+            bootstrap: The addresses of the replicas, as `Proxy` takes them.
+            timeout: The longest wait for the reply to a call.
+            name: The name of the limiter.
+            session: A `Session` to borrow, in place of `bootstrap`.
+            rate: How many units each key gets in the time `per`.
+            per: That time, as a `Duration`.
+            burst: How many units an idle key can use without waiting. With 1, grants are at least
+                `per / rate` seconds apart. A window of the length `per` can have up to
+                `rate + burst - 1` units.
 
-        With `burst=1`, grants are at least `per / rate` seconds apart. An idle key can use `burst`
-        units without waiting. So a window of `per` seconds can have up to `rate + burst - 1` units.
+        Raises:
+            ValueError: `rate`, `per` or `burst` is not positive, or `burst` is no int.
         """
         seconds = optional_seconds("per", per)
         check_limit(rate, seconds, burst)
@@ -68,28 +83,71 @@ class RateLimiter(Proxy):
     def acquire(
         self, key: str | int = "", *, cost: int = 1, timeout: Duration | None = None
     ) -> float:
-        """Wait until the limit of `key` allows `cost` units, and use them.
+        """Wait until the limit allows some units, and use them.
 
-        Callers of one key are served in order. Return the wall clock time of the grant, in seconds
-        since 1970. Raise `RateLimitedError` after `timeout` seconds, or at once if the wait would
-        be longer. `cost` may not exceed `burst`.
+        >>> from concoord.exception import RateLimitedError
+        >>> from concoord.proxy import RateLimiter
+        >>> logins = db.get(RateLimiter, "logins", rate=1, per="1h")
+        >>> granted = logins.acquire("ada")
+        >>> try:
+        ...     logins.acquire("ada", timeout=0)
+        ... except RateLimitedError as error:
+        ...     print(f"try again in {error.retry_after / 3600:.0f} h")
+        try again in 1 h
+
+        Args:
+            key: Whose limit to use. The callers of one key are served in order.
+            cost: The number of units.
+            timeout: The longest wait, as a `Duration`. By default, there is no limit.
+
+        Returns:
+            The time of the grant, in seconds since 1970.
+
+        Raises:
+            RateLimitedError: The timeout has passed. The error comes at once if the wait would be
+                longer than the timeout.
+            ValueError: `cost` exceeds `burst`.
         """
         return finish(rate_limits.acquire(self, key, cost, timeout))
 
     def refund(self, key: str | int = "", *, cost: int = 1) -> None:
-        """Give back `cost` units that `key` has acquired and not needed. `cost` may be 0.
+        """Give back units that you have acquired and not needed.
+
+        >>> from concoord.proxy import RateLimiter
+        >>> words = db.get(RateLimiter, "words", rate=1, per="1h", burst=100)
+        >>> granted = words.acquire("ada", cost=100)
+        >>> words.refund("ada", cost=40)
+        >>> words.remaining("ada")
+        40
 
         Waiting callers get the units at once. A key never has more than `burst` units.
+
+        Args:
+            key: The key that has acquired the units.
+            cost: The number of units, which may be 0.
         """
         finish(rate_limits.call_newer(self, "refund", key, cost=cost, **self._limit))
 
     def remaining(self, key: str | int = "") -> int:
-        """Return how many units `key` can get without waiting. It is 0 while callers wait."""
+        """Return how many units a key can get without waiting. The number is 0 while callers wait.
+
+        >>> from concoord.proxy import RateLimiter
+        >>> db.get(RateLimiter, "words", rate=1, per="1h", burst=100).remaining("bob")
+        100
+        """
         units: int = finish(rate_limits.call_newer(self, "remaining", key, **self._limit))
         return units
 
     def reset(self, key: str | int = "") -> None:
-        """Forget the units that `key` has used, so that its whole burst is available."""
+        """Forget the units that a key has used, so that its whole `burst` is available.
+
+        >>> from concoord.proxy import RateLimiter
+        >>> logins = db.get(RateLimiter, "logins", rate=1, per="1h")
+        >>> granted = logins.acquire("ada")
+        >>> logins.reset("ada")
+        >>> logins.remaining("ada")
+        1
+        """
         finish(rate_limits.call_newer(self, "reset", key))
 
     def _guarded_copy(self, holder: Client, token: int) -> Self:

@@ -38,15 +38,19 @@ _NOT_AWAITED = "run_forever does not await its job: use concoord.aio.schedule.Sc
 
 
 class Schedule(BaseSchedule[None], Proxy):
-    """A job that runs at certain times, on one of any number of clients.
+    """Runs work at certain times, each time in one of any number of processes.
 
-    >>> report = Schedule("127.0.0.1:14000", name="report", cron="0 3 * * *")
-    >>> report.run_forever(lambda run: print("report for", run.due))
+    >>> from concoord.proxy import Schedule
+    >>> report = db.get(Schedule, "report", cron="0 3 * * *", timezone="Europe/Berlin")
+    >>> report.next_due().hour
+    3
 
-    Each due time goes to one client. If that client dies before it completes the run, another one
-    gets the same due time. The next due time is not assigned until the current one is completed.
+    A schedule has a rule, from which its due times follow. Each due time goes to one client, as a
+    `Run`. If that client dies before it completes the run, another client gets the same due time.
+    The next due time is not assigned until the current one is completed.
 
-    The replicas must host the class: `-o concoord.object.schedule.Schedule`.
+    Each folder hosts the class `Schedule`. Add the class to a cluster with
+    `concoord upgrade Schedule`.
     """
 
     __slots__ = ("_calls",)
@@ -66,18 +70,23 @@ class Schedule(BaseSchedule[None], Proxy):
         catch_up: CatchUp = True,
         replace: bool = True,
     ) -> None:
-        """Connect to the replicas, as `Proxy` does, and set the rule of the schedule.
+        """Connect to the replicas, and set the rule of the schedule.
 
-        - `every`: an interval, such as `"15m"`. The due times are its multiples since 1970, so
-          `every="1h"` is due at each full hour of UTC.
-        - `cron`: an expression such as `"30 3 * * MON-FRI"` or `"@daily"`. With six fields, the
-          first is the second. It needs the package `cronsim`.
-        - `timezone`: the zone of `cron` and of `Run.due`, such as `"Europe/Berlin"`.
-        - `catch_up`: whether each missed due time gets a run. If False, only the oldest one does,
-          and with `"latest"` only the newest one.
-        - `replace`: whether the rule replaces a different rule that the schedule has already.
+        Without `every` and `cron`, the proxy uses the rule that the schedule has already.
 
-        Without `every` and `cron`, the proxy uses the rule that another one has set.
+        Args:
+            bootstrap: The addresses of the replicas, as `Proxy` takes them.
+            timeout: The longest wait for the reply to a call.
+            name: The name of the schedule.
+            session: A `Session` to borrow, in place of `bootstrap`.
+            every: An interval, as a `Duration`. The due times are its multiples since 1970, so
+                `every="1h"` is due at each full hour of UTC.
+            cron: An expression such as `"30 3 * * MON-FRI"` or `"@daily"`. With six fields, the
+                first field is the second. This option needs the package `cronsim`.
+            timezone: The time zone of `cron` and of a run's `due`, such as `"Europe/Berlin"`.
+            catch_up: Which of several missed due times get a run: with True all, with False only
+                the oldest, and with `"latest"` only the newest.
+            replace: Whether this rule replaces a different rule that the schedule has already.
         """
         rule = StoredRule.from_arguments(every, cron, timezone, catch_up=catch_up)
         super().__init__(bootstrap, timeout, name, session)
@@ -85,18 +94,42 @@ class Schedule(BaseSchedule[None], Proxy):
         finish(self._calls.set_first_rule())
 
     def rule(self) -> Rule | None:
-        """Return the rule that the schedule has in the cluster, or None."""
+        """Return the `Rule` that the schedule has in the cluster, or `None` if it has no rule.
+
+        >>> from concoord.proxy import Schedule
+        >>> db.get(Schedule, "report", cron="0 3 * * *").rule().cron
+        '0 3 * * *'
+        """
         return finish(self._calls.rule())
 
     @classmethod
     def rules(cls, session: Session, prefix: str = "", after: str | None = None) -> Iterator[Rule]:
-        """Yield the rules of all schedules in the order of their names, as `Session.objects`."""
+        """Yield the `Rule` of each schedule, in the order of the schedules' names.
+
+        >>> from concoord.proxy import Schedule
+        >>> _ = db.get(Schedule, "report/ada", every="1h")
+        >>> [rule.name for rule in Schedule.rules(db, prefix="report/")]
+        ['report/ada']
+
+        Args:
+            session: The `Session` of the folder or the cluster.
+            prefix: Yield only the schedules whose names start with this text.
+            after: Yield only the schedules after this name.
+        """
         for name in session.objects(cls, prefix, after):
             if rule := read_rule(name, session._client.object(cls, name).call("status")):  # noqa: SLF001 - of this package
                 yield rule
 
     def delete(self) -> bool:
-        """Remove the schedule, and return whether it existed. This ends each `run_forever`."""
+        """Remove the schedule. Each `Schedule.run_forever` of this schedule ends.
+
+        >>> from concoord.proxy import Schedule
+        >>> db.get(Schedule, "report", every="1h").delete()
+        True
+
+        Returns:
+            Whether the schedule existed.
+        """
         return remove(self)
 
     @overload
@@ -106,10 +139,20 @@ class Schedule(BaseSchedule[None], Proxy):
     def take(
         self, timeout: Duration | None = None, *, time_limit: Duration | None = None
     ) -> Run | None:
-        """Wait until this thread gets a due time. Return None after `timeout`.
+        """Wait until this thread gets a due time. Waiting callers get due times in turn.
 
-        Waiting callers get due times in turn. A run that has not ended after `time_limit`
-        is lost, and its due time is assigned again.
+        >>> from concoord.proxy import Schedule
+        >>> with db.get(Schedule, "clean up", every=1).take() as run:
+        ...     print("attempt", run.attempt)
+        attempt 1
+
+        Args:
+            timeout: The longest wait, as a `Duration`. By default, there is no limit.
+            time_limit: The `Duration` after which a run that has not ended is lost. The due time of
+                a lost run is assigned again.
+
+        Returns:
+            A `Run`, or `None` after `timeout`.
         """
         return finish(self._calls.take(functools.partial(Run, self), timeout, time_limit))
 
@@ -121,16 +164,27 @@ class Schedule(BaseSchedule[None], Proxy):
         retry_delay: Duration = 10,
         time_limit: Duration | None = None,
     ) -> None:
-        """Call `job(run)` for each due time that this thread gets, until the proxy is closed.
+        """Call a function for each due time that this thread gets, until the proxy is closed.
 
-        If `job` raises an exception, the due time is assigned again after `retry_delay`. If
-        its process dies, or it takes more than `time_limit`, that happens at once. After
-        `max_failures` such attempts, the schedule continues with the next due time instead. If the
-        last attempt ended by a death or the time limit, one more follows.
+        >>> from concoord.proxy import Schedule
+        >>> report = db.get(Schedule, "report", cron="0 3 * * *")
+        >>> report.run_forever(lambda run: print("report for", run.due))  # doctest: +SKIP
 
         Failures, refusals by a quota or for an invalid token, and the loss of contact with the
-        cluster are logged to `concoord.schedule`. If the schedule is removed, this raises
-        `ObjectRemovedError`.
+        cluster go to the logger `concoord.schedule`.
+
+        Args:
+            job: A function that takes the `Run`.
+            max_failures: After this many failed attempts, the schedule continues with the next due
+                time. If the last attempt ended by the death of its process or by the time limit,
+                one more attempt follows.
+            retry_delay: The `Duration` after which a due time is assigned again if `job` has raised
+                an exception. After a death or the time limit, the due time is assigned at once.
+            time_limit: The `Duration` after which an attempt counts as failed.
+
+        Raises:
+            ObjectRemovedError: The schedule was removed.
+            TypeError: `job` is an `async def`, which needs an `aio.Schedule`.
         """
         if inspect.iscoroutinefunction(job):
             raise TypeError(_NOT_AWAITED)
@@ -138,7 +192,15 @@ class Schedule(BaseSchedule[None], Proxy):
         finish(self._calls.run_forever(functools.partial(Run, self), job, limits))
 
     def next_due(self) -> datetime.datetime | None:
-        """Return the earliest due time that is not completed; None without a rule, or if paused."""
+        """Return the earliest due time that is not completed.
+
+        >>> from concoord.proxy import Schedule
+        >>> db.get(Schedule, "report", cron="30 3 * * *").next_due().minute
+        30
+
+        Returns:
+            A `datetime`, or `None` if the schedule is paused or has no rule.
+        """
         rule = self.rule()
         return None if rule is None else rule.next_due
 
@@ -148,7 +210,16 @@ class Schedule(BaseSchedule[None], Proxy):
 
 
 class Run(BaseRun[None]):
-    """One attempt at a due time.
+    """One attempt at a due time. `Schedule.take` returns a run.
+
+    >>> from concoord.proxy import Schedule
+    >>> schedule = db.get(Schedule, "clean up", every=1)
+    >>> first = schedule.take()
+    >>> first.release()
+    >>> second = schedule.take()
+    >>> second.due == first.due, second.attempt
+    (True, 2)
+    >>> second.complete()
 
     The end of a `with` block completes the run. If the block raises an exception, the run is
     released instead.

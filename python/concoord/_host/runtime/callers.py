@@ -7,10 +7,20 @@ import dataclasses
 
 @dataclasses.dataclass(frozen=True)
 class Caller:
-    """The client whose call is running. Objects may store and return it.
+    """The client whose call is running, as `concoord.caller` returns it.
 
-    The replicas check `name` and `session`. The client itself reports `host` and `program`, so base
-    no right on these.
+    >>> @concoord.atomic
+    ... class Page:
+    ...     def edit(self):
+    ...         self.editor = concoord.caller()
+    >>> db = LocalObjects(Page)
+    >>> db.caller = concoord.Caller(name="web")
+    >>> db.get(Page, "home").edit()
+    >>> db.get(Page, "home").editor.name
+    'web'
+
+    Objects may store and return a `Caller`. The replicas check `name` and `session`. The client
+    itself reports `host` and `program`, so base no right on these two attributes.
     """
 
     name: str = ""

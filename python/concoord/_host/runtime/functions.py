@@ -68,14 +68,36 @@ def running_for(function: str, in_constructor: str = NOT_IN_CONSTRUCTOR) -> Runn
 
 
 def atomic(method: F) -> F:
-    """Make a method all or nothing, and let it call other objects through `get`.
+    """Make the methods of a class all or nothing, and let them call other objects.
 
-    If it raises an exception, nothing has happened: no object was changed, created or removed, no
-    timer was set or cancelled, no call was woken, and no event was published.
+    >>> @concoord.atomic
+    ... class Shelf:
+    ...     def __init__(self):
+    ...         self.books = 1
+    ...
+    ...     def take(self, count):
+    ...         self.books -= count
+    ...         if self.books < 0:
+    ...             raise ValueError("too few books")
+    >>> shelf = LocalObjects(Shelf).get(Shelf, "novels")
+    >>> shelf.take(5)
+    Traceback (most recent call last):
+    ValueError: too few books
+    >>> shelf.books
+    1
 
-    On a class, it marks each public method that is not read-only, and each method that a timer
-    calls. That includes inherited methods, and those of subclasses. Constructors, migrations and
-    hooks stay as they are. The cost of an atomic method grows with the size of its object.
+    If an atomic method raises an exception, nothing has happened: no object was changed, created or
+    removed, no timer was set or cancelled, no call was woken, and no event was published. An atomic
+    method can use other objects through `concoord.get`.
+
+    Each atomic call first records the state of its object, so the cost of the call grows with the
+    size of the object.
+
+    Args:
+        method: A class, or a single method. On a class, the decorator marks each public method that
+            is not read-only, and each method that a timer calls. That includes inherited methods,
+            and the methods of subclasses. Constructors, migrations and hooks such as
+            `__concoord_removing__` stay as they are.
     """
     if isinstance(method, type):
         setattr(method, ATOMIC_CLASS, True)
@@ -130,12 +152,38 @@ def without_atomic(function: Any) -> Any:
 def get(
     cls: type[T] = NOT_GIVEN, name: ObjectName = NOT_GIVEN, /, *extra: NoReturn, **arguments: Any
 ) -> T:
-    """Return another hosted object, whose methods then run as part of the current call.
+    """Return another object in a method. Calls of that object become part of the running call.
 
-    An atomic method may call any method of it, and a read-only method only read-only ones.
-    Arguments and results are copies. The first call that may change the object creates it. With
-    further arguments, it is created now unless it exists. The keyword `name` is one of them if it
-    follows a positional name.
+    >>> @concoord.atomic
+    ... class Bank:
+    ...     def transfer(self, payer, payee, amount):
+    ...         concoord.get(Account, payee).deposit(amount)
+    ...         concoord.get(Account, payer).withdraw(amount)
+    >>> db = LocalObjects(Bank, Account)
+    >>> db.get(Bank).transfer("alice", "bob", 30)
+    Traceback (most recent call last):
+    ValueError: not enough money
+    >>> db.get(Account, "bob").balance
+    0
+
+    An atomic method may call any method of the other object that does not wait. A read-only method
+    may call only read-only methods. Arguments and results are copies. The first call that may
+    change the other object creates that object.
+
+    Args:
+        cls: One of the classes that the folder or the cluster hosts.
+        name: The name of the object. An int or a UUID stands for its text.
+        *extra: Not allowed. Pass the arguments of the constructor as keywords.
+        **arguments: The arguments of the constructor. With arguments, `get` creates the object now,
+            unless the object exists. After a positional name, the keyword `name` goes to the
+            constructor, too.
+
+    Returns:
+        A proxy of the object.
+
+    Raises:
+        RuntimeError: The caller is neither an atomic nor a read-only method. Outside of methods,
+            use `Session.get`.
     """
     # These errors are those of Python for `get(cls, name="", **arguments)`, as logged calls expect.
     if extra:
@@ -174,13 +222,17 @@ def hosted_class(name: str, function: str) -> type[Any]:
 
 
 def object_name(proxy: object = _RUNNING, /) -> str:
-    """Return the name of the object of a proxy. This makes no call.
+    """Return the name of an object. This function makes no call.
 
-    >>> concoord.object_name(db.one(User.by_email, "ada@example.com"))
-    'ada'
+    >>> concoord.object_name(db.one(Order.by_customer, "ada"))
+    '1'
 
-    Without a proxy, return the name of the object whose method is running. The default object has
-    the name "".
+    Args:
+        proxy: The proxy of the object. In a method, omit the proxy to get the name of the object
+            whose method is running.
+
+    Returns:
+        The name, as a string. An object that was fetched without a name has the name `""`.
     """
     if proxy is not _RUNNING:
         if not rules.current.has_field_searches:
@@ -192,15 +244,47 @@ def object_name(proxy: object = _RUNNING, /) -> str:
 
 
 def remove_self() -> None:
-    """Remove the current object when its method ends, with its timers and waiting calls."""
+    """Remove the object whose method is running, when that method ends.
+
+    >>> @concoord.atomic
+    ... class Coupon:
+    ...     def redeem(self):
+    ...         concoord.remove_self()
+    >>> db = LocalObjects(Coupon)
+    >>> coupon = db.get(Coupon, "spring")
+    >>> concoord.create(coupon)
+    True
+    >>> coupon.redeem()
+    >>> concoord.exists(coupon)
+    False
+
+    The timers and the waiting calls of the object end, too. The hook `__concoord_removing__` does
+    not run.
+
+    Raises:
+        RuntimeError: No method is running.
+    """
     running_for("concoord.remove_self").remove_self()
 
 
 def caller() -> Caller:
-    """Return the client whose call is running. Calls through `get` have the same one.
+    """Return the client whose call is running.
 
-    Timers, hooks and the calls of `call_when_lost` have no caller, so there it raises
-    `RuntimeError`. Pass them the caller as an argument.
+    >>> @concoord.atomic
+    ... class Page:
+    ...     def edit(self):
+    ...         return f"edited by {concoord.caller().name}"
+    >>> db = LocalObjects(Page)
+    >>> db.caller = concoord.Caller(name="web")
+    >>> db.get(Page, "home").edit()
+    'edited by web'
+
+    Returns:
+        A `Caller`. A call through `concoord.get` has the caller of the outer call.
+
+    Raises:
+        RuntimeError: The running code has no caller, because it is a constructor, a timer, a hook
+            or a call of `concoord.call_when_lost`. Pass the caller to that code as an argument.
     """
     fields = running_for("concoord.caller", NOT_WITHOUT_CALL).caller()
     if fields is None:
@@ -212,30 +296,94 @@ def caller() -> Caller:
 
 
 def fencing_token() -> int:
-    """Return a new fencing token. It is greater than all that objects of this class have issued.
+    """Return a new fencing token, with which your own class can act as a lock.
 
-    Clients guard calls with it: `proxy.guarded_by(this_object, token)`. Such a call runs only if
-    the method `__concoord_guards__(self, token)` of this object returns True.
+    >>> @concoord.atomic
+    ... class Lease:
+    ...     def take(self):
+    ...         self.token = concoord.fencing_token()
+    ...         return self.token
+    ...
+    ...     def __concoord_guards__(self, token):
+    ...         return token == self.token
+    >>> db = LocalObjects(Lease, Account)
+    >>> lease = db.get(Lease, "payroll")
+    >>> alice = concoord.guarded_by(db.get(Account, "alice"), lease, lease.take())
+    >>> alice.deposit(50)
+    50
+
+    A client passes the token to `concoord.guarded_by`. Each guarded call then runs only if the
+    method `__concoord_guards__(self, token)` of the issuing object returns True.
+
+    Returns:
+        An int that is greater than all tokens that the objects of this class have issued.
+
+    Raises:
+        RuntimeError: No method is running.
     """
     return running_for("concoord.fencing_token", NOT_WITHOUT_CALL).fencing_token()
 
 
 def emit(value: object, /) -> None:
-    """Publish an event of the current object, for the readers of `concoord.events`.
+    """Publish an event of the object whose method is running.
 
-    The value is copied at once, and may be anything that a method can return. It is published when
-    the call, timer or hook ends, unless that raises an exception. One call may emit 10,000 events,
-    of 4 MiB together. Constructors, read-only methods and migrations can't emit.
+    >>> @concoord.atomic
+    ... class Door:
+    ...     def open(self):
+    ...         concoord.emit("opened")
+    >>> db = LocalObjects(Door)
+    >>> db.get(Door, "front").open()
+    >>> db.emitted(Door, "front")
+    ['opened']
+
+    Programs read the events with `concoord.events`. The event is published when the call, timer or
+    hook ends, unless that code raises an exception. One call may emit 10,000 events, of 4 MiB
+    together.
+
+    Args:
+        value: Anything that a method can return. The value is copied at once.
+
+    Raises:
+        RuntimeError: The running code is a constructor, a read-only method or a migration.
     """
     running_for("concoord.emit", NOT_WITHOUT_CALL).emit(value)
 
 
 def call_when_lost(session: int, method: str, /, *args: Any, **kwargs: Any) -> int:
-    """Call a method of the current object when a session ends. Return a number for `cancel_later`.
+    """Call a method of the current object when the session of a client ends.
 
-    Use it in methods of replicated objects, with the session of the caller: `caller().session`. The
-    call is never made for a session that has ended already. Its result is ignored. Unlike
-    `__concoord_lost__`, it costs other objects nothing.
+    >>> @concoord.atomic
+    ... class Room:
+    ...     def __init__(self):
+    ...         self.guests = []
+    ...
+    ...     def enter(self, guest):
+    ...         self.guests.append(guest)
+    ...         concoord.call_when_lost(concoord.caller().session, "_leave", guest)
+    ...
+    ...     def _leave(self, guest):
+    ...         self.guests.remove(guest)
+    >>> db = LocalObjects(Room)
+    >>> db.get(Room, "lobby").enter("ada")
+    >>> db.end_session()
+    >>> db.get(Room, "lobby").guests
+    []
+
+    Use this function in a method, to clean up after a client that has exited or crashed. Unlike the
+    hook `__concoord_lost__`, this function costs other objects nothing.
+
+    Args:
+        session: The number of the session, usually `concoord.caller().session`. If the session has
+            ended already, the method is never called.
+        method: The name of the method. Its result is ignored.
+        *args: The positional arguments of the method.
+        **kwargs: The keyword arguments of the method.
+
+    Returns:
+        A number for `concoord.cancel_later`.
+
+    Raises:
+        TypeError: `session` is no number of a session, or `method` is no string.
     """
     check_timer("call_when_lost", method, must_exist=True)
     if isinstance(scope.current, scope.Separate) and not scope.current.sees_session_ends:

@@ -44,12 +44,22 @@ T = TypeVar("T")
 
 
 def any_of(values: Iterable[object], /) -> AnyOf:
-    """Match any one of these values in a search.
+    """Match any one of several values in a search.
 
-    The rows for all values are merged, in the order of the following attributes of the index.
-    A search takes up to 10,000 distinct values.
+    >>> rows = db.find(Order.by_customer, concoord.any_of(["ada", "bob"]))
+    >>> [row.key for row in rows]
+    [('bob', 500), ('bob', 900), ('ada', 1200)]
 
-    >>> feed = db.find(Article.by_author, concoord.any_of(followed), reverse=True, limit=20)
+    The search merges the rows of all values, in the order of the following attributes of the index.
+
+    Args:
+        values: A list, a set or another iterable, with up to 10,000 distinct values.
+
+    Returns:
+        A value to pass to a search in place of a single value.
+
+    Raises:
+        TypeError: `values` is a string, or is not iterable.
     """
     rules.check_list_searches("concoord.any_of")
     if isinstance(values, str | bytes) or not isinstance(values, Iterable):
@@ -72,11 +82,26 @@ def find(
 ) -> list[FieldsRow]: ...
 @with_search_options
 def find(index: Index | type, /, *values: object, **options: Any) -> list[Any]:
-    """Search an index or a class in an atomic or read-only method, as `Session.find` does.
+    """Search an index or a class in an atomic or read-only method.
 
-    It returns at most 1,000 rows, and raises `TooLargeError` if the result would be longer.
-    Indexes are updated when a method ends, so an object whose method is still running is found
-    under its earlier key.
+    >>> class Report:
+    ...     @concoord.readonly
+    ...     def orders_of(self, customer):
+    ...         return [row.name for row in concoord.find(Order.by_customer, customer)]
+    >>> db = LocalObjects(Report, Order)
+    >>> _ = db.get(Order, 1, customer="ada", cents=1200)
+    >>> db.get(Report).orders_of("ada")
+    ['1']
+
+    The parameters are those of `Session.find`. An index is updated when a method ends, so the
+    search finds an object whose method is still running under its earlier key.
+
+    Returns:
+        A list of `Row`, or with `fields` of `FieldsRow`.
+
+    Raises:
+        TooLargeError: The result would have more than 1,000 rows. Read it in parts, with `limit`
+            and `after`.
     """
     search = _search_of("find", index, values, options)
     page = _whole_page(index, search, "rows at a time: use limit= and after=")
@@ -84,7 +109,23 @@ def find(index: Index | type, /, *values: object, **options: Any) -> list[Any]:
 
 
 def one(index: IndexOf[T], /, *values: object) -> T | None:
-    """Return the object with these values in an index, or `None`, as `Session.one` does."""
+    """Return the only object with these values in an index, in an atomic or read-only method.
+
+    >>> class Report:
+    ...     @concoord.readonly
+    ...     def has_order(self, customer):
+    ...         return concoord.one(Order.by_customer, customer) is not None
+    >>> LocalObjects(Report, Order).get(Report).has_order("eve")
+    False
+
+    The parameters are those of `Session.one`.
+
+    Returns:
+        A proxy as from `concoord.get`, or `None` if no object matches.
+
+    Raises:
+        LookupError: Several objects match.
+    """
     check_type("index", index, Index, AN_INDEX)
     name = only_name(index, find(index, *values, limit=2))
     return None if name is None else get(index.owner, name)
@@ -92,9 +133,22 @@ def one(index: IndexOf[T], /, *values: object) -> T | None:
 
 @with_search_options
 def count(index: Index | type, /, *values: object, **options: Unpack[CountOptions]) -> int:
-    """Return how many objects `find` would find.
+    """Count the objects that a search finds, in an atomic or read-only method.
 
-    Raise `TooLargeError` above 100,000, unless the search counts all objects of a class.
+    >>> class Report:
+    ...     @concoord.readonly
+    ...     def orders_of(self, customer):
+    ...         return concoord.count(Order.by_customer, customer)
+    >>> db = LocalObjects(Report, Order)
+    >>> _ = db.get(Order, 1, customer="ada", cents=1200)
+    >>> db.get(Report).orders_of("ada")
+    1
+
+    The parameters are those of `Session.count`.
+
+    Raises:
+        TooLargeError: The count exceeds 100,000, or visits too many keys. A count of all objects of
+            a class has no limit.
     """
     search = _search_of("count", index, values, options)
     number, cursor = read_page(index, search)
@@ -108,10 +162,22 @@ def count(index: Index | type, /, *values: object, **options: Unpack[CountOption
 
 @with_search_options
 def distinct(index: Index, /, *values: object, **options: Unpack[DistinctOptions]) -> list[Any]:
-    """Return the distinct values of the first attribute for which `values` has no value.
+    """Return the different values of an attribute of an index, in an atomic or read-only method.
 
-    This is `Session.distinct` for a method. It returns at most 1,000 values. With `counts=True`,
-    these values may have at most 100,000 rows.
+    >>> class Report:
+    ...     @concoord.readonly
+    ...     def customers(self):
+    ...         return concoord.distinct(Order.by_customer)
+    >>> db = LocalObjects(Report, Order)
+    >>> _ = db.get(Order, 1, customer="ada", cents=1200)
+    >>> db.get(Report).customers()
+    ['ada']
+
+    The parameters and the result are those of `Session.distinct`.
+
+    Raises:
+        TooLargeError: The result would have more than 1,000 values. Or, with `counts`, these values
+            have more than 100,000 rows.
     """
     search = _search_of("distinct", index, values, options)
     advice = "values at a time: use limit= and start="

@@ -70,22 +70,37 @@ def _from_version_5(append: F) -> F:
 
 @final
 class SortedDict(MutableMapping[K, V]):
-    """A dict in the order of its keys. In a hosted object, a call costs only the items it touches.
+    """A dict in the order of its keys, for an attribute with many items.
 
-    >>> self.messages = concoord.SortedDict()
-    >>> self.messages[7].seen = True
-    >>> self.messages.values(reverse=True, limit=20)
+    >>> scores = concoord.SortedDict({"bob": 7, "ada": 9})
+    >>> scores["eve"] = 4
+    >>> scores.keys(limit=2)
+    ['ada', 'bob']
+    >>> scores.values(reverse=True, limit=2)
+    [4, 7]
+    >>> other = scores.copy()
+    >>> scores.clear()
+    >>> len(scores), len(other)
+    (0, 3)
 
-    Keys are texts, bytes, numbers, dates, times, UUIDs, members of enums, or tuples of these. A
-    change of a fetched value is saved when the outermost method of the object ends. After that, a
-    reference to the value is a copy. Outside of a hosted object, the items are in memory.
+    As an attribute of a stored object, a `SortedDict` stores each item separately. So a call costs
+    only the items that it touches. Anywhere else, the items are in memory.
+
+    Keys are strings, bytes, numbers, dates, times, UUIDs, members of enums, or tuples of these.
+
+    A method can change a value in place, as in `self.messages[7].seen = True`. The change is saved
+    when the outermost method of the object ends. After that, a reference to the value is only a
+    copy.
+
+    One call may read, assign and delete items 100,000 times, and then raises `TooLargeError`. A
+    `SortedDict` can't be an argument or a result of a call.
     """
 
     __slots__ = ("_place",)
     _place: int | _Memory
 
     def __init__(self, items: Mapping[K, V] | Iterable[tuple[K, V]] = (), /, **named: V) -> None:
-        """Take the arguments of `dict`."""
+        """Create the mapping from the same arguments as a `dict`."""
         check_version_3("concoord.SortedDict")
         if type(items) is SortedDict and items._place in _migrated_lengths() and not named:
             # Move the items instead of copying them. A migration hook such as
@@ -166,7 +181,7 @@ class SortedDict(MutableMapping[K, V]):
         reverse: bool = False,
         limit: int | None = None,
     ) -> Any:
-        """Return the keys in a range. `items` describes the arguments."""
+        """Return the keys in a range. `SortedDict.items` describes the parameters."""
         return _Keys(self, start, stop, reverse).limited(limit)
 
     @overload
@@ -185,7 +200,7 @@ class SortedDict(MutableMapping[K, V]):
         reverse: bool = False,
         limit: int | None = None,
     ) -> Any:
-        """Return the values in a range. `items` describes the arguments."""
+        """Return the values in a range. `SortedDict.items` describes the parameters."""
         return _Values(self, start, stop, reverse).limited(limit)
 
     @overload
@@ -204,21 +219,52 @@ class SortedDict(MutableMapping[K, V]):
         reverse: bool = False,
         limit: int | None = None,
     ) -> Any:
-        """Return the items with `start <= key < stop`. With `reverse`, the greatest comes first.
+        """Return the pairs of a key and a value in a range of keys.
 
-        With a `limit`, this is a list. Otherwise it is a view, which loads items on demand.
+        >>> scores = concoord.SortedDict(ada=9, bob=7, eve=4)
+        >>> scores.items(start="b", limit=10)
+        [('bob', 7), ('eve', 4)]
+
+        Args:
+            start: The keys must be at least this value.
+            stop: The keys must be less than this value.
+            reverse: Whether the greatest key comes first.
+            limit: Return at most this many items.
+
+        Returns:
+            With `limit`, a list. Otherwise a view, which loads the items as a loop needs them.
+
+        Raises:
+            TypeError: `start` or `stop` can't be compared with any of the keys.
         """
         return _Items(self, start, stop, reverse).limited(limit)
 
     def count(self, *, start: Any = None, stop: Any = None) -> int:
-        """Return how many items have `start <= key < stop`. This loads none of them."""
+        """Return how many items have `start <= key < stop`, without loading any item.
+
+        >>> concoord.SortedDict(ada=9, bob=7, eve=4).count(start="b")
+        2
+        """
         rules.check_list_searches("SortedDict.count")
         return len(_View(self, start, stop, reverse=False))
 
     def delete_range(self, *, start: Any = None, stop: Any = None, limit: int | None = None) -> int:
-        """Delete the items with `start <= key < stop`, or the first `limit`. Return their number.
+        """Delete the items in a range of keys, without loading any item.
 
-        This loads none of them. If they are too many for one call, it deletes none.
+        >>> scores = concoord.SortedDict(ada=9, bob=7, eve=4)
+        >>> scores.delete_range(stop="c")
+        2
+
+        Args:
+            start: The keys must be at least this value.
+            stop: The keys must be less than this value.
+            limit: Delete only this many items, beginning with the least key.
+
+        Returns:
+            The number of deleted items.
+
+        Raises:
+            TooLargeError: The range has too many items for one call. No item was deleted.
         """
         rules.check_list_searches("SortedDict.delete_range")
         check_limit(limit)
@@ -228,9 +274,18 @@ class SortedDict(MutableMapping[K, V]):
 
     @_from_version_5
     def append(self: SortedDict[int, V], value: V, /) -> int:
-        """Add a value under a new number, which is greater than all keys. Return that number.
+        """Add a value under a new integer key, which is greater than all present keys.
 
-        The numbers begin at 0. No number is returned twice, even if its item was deleted.
+        >>> messages = concoord.SortedDict()
+        >>> messages.append("hello"), messages.append("bye")
+        (0, 1)
+
+        Returns:
+            The new key. The keys begin at 0. No key is returned twice, even if its item was
+            deleted.
+
+        Raises:
+            TypeError: The greatest key is no integer.
         """
         items = items_of(self)
         key = items.next_key()
@@ -244,18 +299,28 @@ class SortedDict(MutableMapping[K, V]):
         return key
 
     def popitem(self, *, last: bool = True) -> tuple[K, V]:
-        """Remove and return the item with the greatest key, or with the least one."""
+        """Remove the item with the greatest key, and return its key and its value.
+
+        >>> concoord.SortedDict(ada=9, bob=7).popitem()
+        ('bob', 7)
+
+        Args:
+            last: With False, remove the item with the least key instead.
+
+        Raises:
+            KeyError: The mapping is empty.
+        """
         for key, value in self.items(reverse=last, limit=1):
             del self[key]
             return key, value
         raise KeyError("the SortedDict is empty")
 
     def clear(self) -> None:
-        """Remove all items at once."""
+        """Remove all items at once, without loading any item."""
         items_of(self).clear()
 
     def copy(self) -> SortedDict[K, V]:
-        """Return another mapping with the same items."""
+        """Return another `SortedDict` with the same items."""
         copied = SortedDict(self.items())
         _copy_next_key(self, copied)
         return copied

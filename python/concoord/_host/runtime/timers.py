@@ -28,14 +28,39 @@ __all__ = ["Client", "Command", "Parked", "PlainCommand", "Timer"]
 
 
 def call_later(seconds: Duration, method: str, /, *args: Any, **kwargs: Any) -> int:
-    """Call a method of the current object after a duration. Return a number for `cancel_later`.
+    """Set a timer that calls a method of the current object after a duration.
 
-    Use it in methods of replicated objects. All replicas make the call at the same place among the
-    calls of clients. The time is that of the cluster's clock, which stands still while there is no
-    leader. The call is never made with the current log entry, even if `seconds` is 0. Its result is
-    ignored, and an exception is logged.
+    >>> @concoord.atomic
+    ... class Seat:
+    ...     def reserve(self):
+    ...         self.is_free = False
+    ...         concoord.call_later("15m", "_release")
+    ...
+    ...     def _release(self):
+    ...         self.is_free = True
+    >>> db = LocalObjects(Seat)
+    >>> db.get(Seat, "7A").reserve()
+    >>> db.advance(minutes=15)
+    >>> db.get(Seat, "7A").is_free
+    True
 
-    While the cluster has the version of release 2.0, `seconds` must be a number.
+    Use this function in a method. The timer is stored with the object, and all replicas fire it at
+    the same place among the calls of clients. The duration passes on the clock of
+    `concoord.log_time`, which stands still while the cluster has no leader or the folder is closed.
+
+    Args:
+        seconds: A `Duration`. Even with 0, the timer fires only after the running call. While the
+            cluster has the version of release 2.0, the duration must be a number.
+        method: The name of the method. Its result is ignored, and its exception is logged.
+        *args: The positional arguments of the method.
+        **kwargs: The keyword arguments of the method.
+
+    Returns:
+        A number for `concoord.cancel_later`.
+
+    Raises:
+        TypeError: `method` is no string.
+        RuntimeError: The running method is read-only.
     """
     check_timer("call_later", method)
     if not isinstance(method, str):
@@ -46,11 +71,34 @@ def call_later(seconds: Duration, method: str, /, *args: Any, **kwargs: Any) -> 
 
 
 def call_at(when: float | datetime, method: str, /, *args: Any, **kwargs: Any) -> int:
-    """Call a method of the current object once `time.time()` has reached `when`.
+    """Set a timer that calls a method of the current object at a time of the wall clock.
 
-    `when` is a `datetime` with a time zone, or seconds since 1970. Unlike a timer of `call_later`,
-    this one is not delayed by the time that the cluster was down. Return a number for
-    `cancel_later`.
+    >>> from datetime import datetime, timezone
+    >>> @concoord.atomic
+    ... class Auction:
+    ...     def start(self, end):
+    ...         concoord.call_at(end, "_close")
+    ...
+    ...     def _close(self):
+    ...         self.is_closed = True
+    >>> end = datetime(2040, 6, 1, 12, tzinfo=timezone.utc)
+    >>> LocalObjects(Auction).get(Auction, "vase").start(end)
+
+    The timer fires once `time.time()` has reached `when`. Unlike a timer of `concoord.call_later`,
+    this timer is not delayed by the time for which the cluster was down.
+
+    Args:
+        when: A `datetime` with a time zone, or seconds since 1970.
+        method: The name of the method. Its result is ignored, and its exception is logged.
+        *args: The positional arguments of the method.
+        **kwargs: The keyword arguments of the method.
+
+    Returns:
+        A number for `concoord.cancel_later`.
+
+    Raises:
+        TypeError: `when` is a `datetime` without a time zone, or `method` is no string.
+        RuntimeError: The running method is read-only.
     """
     if determinism.is_version_1():
         raise RuntimeError("call_at needs ConCoord 2.1 or later on all replicas")
@@ -73,26 +121,83 @@ def call_at(when: float | datetime, method: str, /, *args: Any, **kwargs: Any) -
 
 
 def cancel_later(number: int, /) -> bool:
-    """Cancel a call of `call_later` or `call_when_lost`. Return False if none is pending."""
+    """Cancel a timer of the current object.
+
+    >>> @concoord.atomic
+    ... class Seat:
+    ...     def reserve(self):
+    ...         self.timer = concoord.call_later("15m", "_release")
+    ...
+    ...     def pay(self):
+    ...         return concoord.cancel_later(self.timer)
+    ...
+    ...     def _release(self):
+    ...         concoord.remove_self()
+    >>> seat = LocalObjects(Seat).get(Seat, "7A")
+    >>> seat.reserve()
+    >>> seat.pay(), seat.pay()
+    (True, False)
+
+    Args:
+        number: A result of `concoord.call_later`, `concoord.call_at` or `concoord.call_when_lost`
+            in the same object.
+
+    Returns:
+        True if the timer was pending. False if it has fired, or was cancelled before.
+    """
     return scope.waits_to_change("cancel_later").stop_timer(number)
 
 
 def log_time() -> float:
-    """Return the seconds on the clock that `call_later` uses. Use it to measure durations.
+    """Return the seconds on the clock of `concoord.call_later`, to measure a duration in methods.
 
-    Unlike `time.time()`, it does not jump when the clock of a host is set, and it stands still
-    while there is no leader. So it never runs faster than real time. It raises `RuntimeError` in
-    read-only methods.
+    >>> @concoord.atomic
+    ... class Stopwatch:
+    ...     def start(self):
+    ...         self.started = concoord.log_time()
+    ...
+    ...     def stop(self):
+    ...         return concoord.log_time() - self.started
+    >>> db = LocalObjects(Stopwatch)
+    >>> db.get(Stopwatch).start()
+    >>> db.advance(90)
+    >>> db.get(Stopwatch).stop()
+    90.0
+
+    Unlike `time.time()`, this clock does not jump when the clock of a host is set, and it stands
+    still while the cluster has no leader. So this clock never runs faster than real time.
+
+    Raises:
+        RuntimeError: The running method is read-only.
     """
     scope.waits_to_change("log_time")
     return scope.current.clock_ms / 1000
 
 
 def wake(command: Command, value: Any = True, /) -> bool:
-    """End a call that `BlockingReturn` parked. Return False if it no longer waits.
+    """End a call that waits because its method has raised `BlockingReturn`.
 
-    The call returns `value`, or raises it if it is an exception. With `True`, it returns the value
-    of its `BlockingReturn`.
+    >>> from concoord.exception import BlockingReturn
+    >>> class Gate:
+    ...     def __init__(self):
+    ...         self.waiting = []
+    ...
+    ...     def wait(self, _concoord_command):
+    ...         self.waiting.append(_concoord_command)
+    ...         raise BlockingReturn
+    ...
+    ...     def open(self):
+    ...         while self.waiting:
+    ...             concoord.wake(self.waiting.pop(), "come in")
+
+    Args:
+        command: The `_concoord_command` of the waiting call. ConCoord passes that last parameter to
+            a method that declares it.
+        value: What the waiting call returns. If the value is an exception, the call raises it. With
+            `True`, the call returns the value of its `BlockingReturn`.
+
+    Returns:
+        False if the call no longer waits, and otherwise True.
     """
     return scope.waits_to_change("wake").wake(command, value)
 

@@ -396,15 +396,25 @@ class BaseRun(Generic[Nothing]):
         self._has_ended = False
 
     def complete(self) -> Nothing:
-        """Record that the job is done. The schedule continues with its next due time.
+        """Record that the work is done. The schedule continues with its next due time.
 
-        Raise `LockLost` if this client no longer holds the run. Another client then repeats the due
-        time. After other errors, the proxy continues to send the completion in the background.
+        After an error other than `LockLost`, the proxy continues to send the completion in the
+        background.
+
+        Raises:
+            LockLost: This client no longer holds the run, so another client repeats the due time.
         """
         return self._calls.end(self._complete())
 
     def release(self, delay: Duration = 0) -> Nothing:
-        """Repeat the due time after `delay`. Raise `LockLost` as `complete` does."""
+        """Give the run up, so that the schedule assigns its due time again.
+
+        Args:
+            delay: The `Duration` after which the due time is assigned again.
+
+        Raises:
+            LockLost: This client no longer holds the run.
+        """
         return self._calls.end(self._release(delay))
 
     async def _complete(self) -> None:

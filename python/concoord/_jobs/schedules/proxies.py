@@ -40,11 +40,31 @@ class BaseSchedule(Generic[Nothing]):
         queue: str | None = None,
         per_key: int | None = None,
     ) -> Nothing:
-        """Set the rule, as the constructor does. Due times that have come still get their runs.
+        """Set the rule of the schedule, and optionally a task to start at each due time.
 
-        With a `task` of `Jobs`, the cluster itself starts one job for each due time, as
-        `task.start(*args, **kwargs, priority=priority, key=key)` would. No proxy needs to be open.
-        The name of a task needs `queue`, and takes `per_key`.
+        >>> from concoord.proxy import Schedule
+        >>> monthly = db.get(Schedule, "invoice/bob")
+        >>> monthly.set_rule(cron="0 0 1 * *", task=invoice, args=["bob"])
+        >>> monthly.rule().task
+        'invoice'
+
+        Due times that have already come still get their runs. With a `task`, the cluster itself
+        starts one job for each due time, so no proxy needs to be open.
+
+        Args:
+            every: An interval, as for `Schedule`.
+            cron: A cron expression, in place of `every`.
+            timezone: The time zone of `cron`.
+            catch_up: Which of several missed due times get a run, as for `Schedule`.
+            replace: Whether this rule replaces a different rule that the schedule has already.
+            task: A `Task`, or the name of a task.
+            args: The positional arguments of each job.
+            kwargs: The keyword arguments of each job.
+            priority: The priority of each job.
+            key: The key of each job. Without a key, the jobs of the rule may overlap.
+            queue: The name of the task's queue. A `task` that is given by its name needs it.
+            per_key: For a `task` that is given by its name: how many jobs with `key` may run at
+                once.
         """
         rule = StoredRule.required(every, cron, timezone, catch_up=catch_up)
         name = self._calls.client.name
@@ -54,15 +74,38 @@ class BaseSchedule(Generic[Nothing]):
         return self._calls.end(self._calls.set_rule(rule, job, replace=replace))
 
     def pause(self) -> Nothing:
-        """Start no run until `resume`. A run that has begun continues."""
+        """Start no further run until `Schedule.resume`. A run that has begun continues.
+
+        >>> from concoord.proxy import Schedule
+        >>> report = db.get(Schedule, "report", every="1h")
+        >>> report.pause()
+        >>> report.next_due() is None
+        True
+        """
         return self._calls.end(self._calls.pause())
 
     def resume(self) -> Nothing:
-        """Continue after `pause`. Due times within the pause get no run."""
+        """End a pause. The due times within the pause get no run.
+
+        >>> from concoord.proxy import Schedule
+        >>> report = db.get(Schedule, "report", every="1h")
+        >>> report.pause()
+        >>> report.resume()
+        >>> report.rule().paused
+        False
+        """
         return self._calls.end(self._calls.resume())
 
     def guarded_by(self, holder: Any, token: int | None = None) -> NoReturn:
-        """Raise `TypeError`. After a lost lock, the guard would refuse `complete` and `release`."""
+        """Raise `TypeError`, because a schedule can't be guarded.
+
+        >>> from concoord.proxy import Lock, Schedule
+        >>> db.get(Schedule, "report").guarded_by(db.get(Lock, "deploy"))
+        Traceback (most recent call last):
+        TypeError: a Schedule can't be guarded: fence the writes of the job with run.token
+
+        After a lost lock, a guard would refuse `Run.complete` and `Run.release`.
+        """
         message = "a Schedule can't be guarded: fence the writes of the job with run.token"
         raise TypeError(message)
 

@@ -198,7 +198,13 @@ def stored_task(
 
 @dataclasses.dataclass(frozen=True)
 class Rule:
-    """The rule that a schedule has in the cluster, and how far it has come."""
+    """The rule that a schedule has in the cluster, with its next due time.
+
+    >>> from concoord.proxy import Schedule
+    >>> rule = db.get(Schedule, "report", every="1h").rule()
+    >>> rule.name, rule.every, rule.paused
+    ('report', datetime.timedelta(seconds=3600), False)
+    """
 
     name: str
     """The name of the schedule."""
@@ -219,13 +225,13 @@ class Rule:
     task: str | None = None
     """The name of that job's task."""
     args: tuple[Any, ...] = ()
-    """Its positional arguments."""
+    """The positional arguments of that job."""
     kwargs: dict[str, Any] = dataclasses.field(default_factory=dict)
-    """Its keyword arguments."""
+    """The keyword arguments of that job."""
     priority: int = 0
-    """Its priority."""
+    """The priority of that job."""
     key: str | None = None
-    """Its key, for the task's limit `per_key`."""
+    """The key of that job, for the task's limit `per_key`."""
     error: str | None = None
     """Why the job of `next_due` could not be started. The schedule tries it again."""
 
