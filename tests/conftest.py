@@ -38,6 +38,7 @@ Cluster.checks_classes = False
 def pytest_configure(config: pytest.Config) -> None:
     # As a plugin, it also gets the tests in `examples`.
     config.pluginmanager.import_plugin("support.cluster_marker")
+    config.pluginmanager.import_plugin("support.pages")  # for its fixture
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 from support.dev import CONCOORD
-from support.pages import assert_comments_show, blocks
+from support.pages import assert_comments_show, blocks, run_program
 
 from concoord.testing import Cluster
 
-pytestmark = [pytest.mark.pages, pytest.mark.cluster]
+pytestmark = [pytest.mark.pages, pytest.mark.cluster, pytest.mark.usefixtures("empty_folder")]
 
 MAIN = 'if __name__ == "__main__":'
 
@@ -88,26 +88,12 @@ assert objects.names(Seat) == ["sold"]
 """
 
 
-@pytest.fixture(autouse=True)
-def _enter_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.syspath_prepend(tmp_path)
-    # An edit may keep the size and the time of a file, by which Python checks its cache.
-    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
-    monkeypatch.setattr(sys, "dont_write_bytecode", True)
-
-
 def examples_of(guide: str) -> list[str]:
     return blocks(f"docs/guide/{guide}.md", "python")
 
 
-def python(*parts: str) -> str:
-    """Run the parts as one program, and return its output."""
-    return subprocess.check_output([sys.executable, "-c", "\n".join(parts)], text=True)
-
-
 def run_examples(*examples: str) -> None:
-    assert_comments_show(list(examples), python(*examples))
+    assert_comments_show(list(examples), run_program(*examples))
 
 
 def run_commands(guide: str) -> list[str]:
@@ -157,7 +143,7 @@ def test_worker_runs_the_jobs_that_the_guide_starts() -> None:
     Path("billing.py").write_text(billing.replace(MAIN, f"{expense}\n{export}\n{MAIN}"))
     with subprocess.Popen([sys.executable, "billing.py"]) as worker:
         try:
-            output = python("from billing import expense, export", start, signal, start_export)
+            output = run_program("from billing import expense, export", start, signal, start_export)
             assert_comments_show([signal], output)
             run_commands("jobs")
         finally:
@@ -181,13 +167,13 @@ def test_tests_of_the_guide_to_testing_pass() -> None:
     Path("test_bank.py").write_text(local)
     Path("test_failures.py").write_text(failures)
     subprocess.run([sys.executable, "-m", "pytest"], check=True)
-    python(skipping)
+    run_program(skipping)
 
 
 def test_examples_of_the_folder_guide_run() -> None:
     cart, opening, reopening = examples_of("folder")
     Path("shop.py").write_text(cart)
-    assert [python(opening, reopening) for _ in range(2)] == ["1\n", "2\n"]
+    assert [run_program(opening, reopening) for _ in range(2)] == ["1\n", "2\n"]
 
 
 def test_examples_of_the_guide_to_exploring_run() -> None:
@@ -205,14 +191,14 @@ def test_folder_follows_the_versions_of_the_upgrade_guide() -> None:
     first, program, migrating, cart = examples_of("upgrade")
     for source, total in (first, 2), (first.replace("+= 2", "+= 1"), 3), (migrating, 4):
         Path("hits.py").write_text(source)
-        assert python(program) == f"{total}\n"
+        assert run_program(program) == f"{total}\n"
 
     opening = 'import concoord, shop; cart = concoord.open("./carts", shop).get(shop.Cart)'
     old_cart = cart.partition("    @concoord.migration")[0].replace("cents:", "price:")
     Path("shop.py").write_text(old_cart + "    def add(self, item): self.items.append(item)\n")
-    python(opening, 'cart.add(shop.Item("tea", 4))')
+    run_program(opening, 'cart.add(shop.Item("tea", 4))')
     Path("shop.py").write_text(cart)
-    assert python(opening, "print(cart.items[0].cents)") == "400\n"
+    assert run_program(opening, "print(cart.items[0].cents)") == "400\n"
 
 
 def test_cluster_follows_the_versions_of_the_upgrade_guide() -> None:

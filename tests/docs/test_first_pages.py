@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import importlib
-import os
 import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-from support.pages import blocks
+from support.pages import blocks, run_program
 
 from concoord.exception import DuplicateError
 from concoord.testing import LocalObjects
@@ -22,11 +21,8 @@ SERVICE = "docs/guide/service.md"
 
 
 @pytest.fixture(autouse=True)
-def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Enter a folder with the files that the pages tell the reader to save."""
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+def _files(empty_folder: None) -> None:
+    """Save the files that the guides tell the reader to save."""
     shop, tasks, *web, tests = blocks(SERVICE, "python")
     Path("sales.py").write_text(blocks(DATA, "python")[0])
     Path("customers.csv").write_text(*blocks(DATA, "csv"))
@@ -40,7 +36,7 @@ def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_guide_to_data_prints_what_it_shows() -> None:
     program = "\n".join(blocks(DATA, "python")[1:])
     comments = re.findall(r"print\(.*\)  # (.*)", program)
-    lines = subprocess.check_output([sys.executable, "-c", program], text=True).splitlines()
+    lines = run_program(program).splitlines()
     assert [line for line in lines if line in comments] == comments
 
 

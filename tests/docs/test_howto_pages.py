@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import re
 import shlex
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
-from support.pages import assert_comments_show, blocks
+from support.pages import assert_comments_show, blocks, python
 from support.paths import ROOT
 
-pytestmark = [pytest.mark.pages, pytest.mark.cluster]
+pytestmark = [pytest.mark.pages, pytest.mark.cluster, pytest.mark.usefixtures("empty_folder")]
 
 # The claims of a section that its examples don't show. A key is part of a heading.
 FURTHER_CHECKS = {
@@ -106,15 +104,6 @@ assert results == [
     True, db.get(Author, "eve"), None, None, True,
 ], results
 """
-
-
-@pytest.fixture(autouse=True)
-def _enter_empty_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-
-
-def python(*arguments: str) -> str:
-    return subprocess.check_output([sys.executable, *arguments], text=True)
 
 
 def save_files(examples: list[str]) -> list[str]:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import re
 import subprocess
-import sys
 from typing import TYPE_CHECKING
 
 import pytest
 from support.dev import CONCOORD
-from support.pages import blocks, run
+from support.pages import assert_comments_show, blocks, python, run
 
 from concoord.exception import FatalJobError
 from concoord.proxy.jobs import Job, Jobs
@@ -18,7 +16,7 @@ from concoord.testing import COUNTER, LocalJobs
 if TYPE_CHECKING:
     from pathlib import Path
 
-pytestmark = pytest.mark.pages
+pytestmark = [pytest.mark.pages, pytest.mark.usefixtures("empty_folder")]
 
 # On a slow machine, a trial replay would mistake a delay for a pause in the task.
 PATIENT_TRIAL_REPLAYS = """
@@ -27,24 +25,14 @@ trial_replay.IDLE_SECONDS = trial_replay.PATIENCE_SECONDS = 60
 """
 
 
-@pytest.fixture(autouse=True)
-def _enter_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-
-
 @pytest.mark.cluster
 @pytest.mark.parametrize("page", ["jobs", "locks", "data", "schedule", "rate-limiter"])
 def test_examples_print_their_comments_in_order(tmp_path: Path, page: str) -> None:
     program = "\n".join(blocks(f"docs/reference/objects/{page}.md", "python"))
     file = tmp_path / "example.py"
     file.write_text(PATIENT_TRIAL_REPLAYS + program)
-    output = subprocess.check_output([sys.executable, file], text=True)
-    lines = iter(output.splitlines())
-    comments = re.findall(r"print\(.*\)  # (.*)", program)
-    assert comments
-    for comment in comments:
-        # An explanation may follow the output.
-        assert any(f"{comment},".startswith(f"{it},") for it in lines), (comment, output)
+    assert ")  # " in program
+    assert_comments_show([program], python(file))
 
 
 @pytest.mark.parametrize(

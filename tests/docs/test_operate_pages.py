@@ -6,11 +6,9 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import re
 import socket
 import subprocess
-import sys
 from datetime import datetime, timezone
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -18,7 +16,7 @@ from typing import TYPE_CHECKING
 import httpx
 import pytest
 from support.needs import require
-from support.pages import assert_comments_show, blocks, run
+from support.pages import assert_comments_show, blocks, run, run_program
 from support.waiting import until
 
 from concoord.testing import COUNTER
@@ -26,7 +24,7 @@ from concoord.testing import COUNTER
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = [pytest.mark.pages, pytest.mark.cluster]
+pytestmark = [pytest.mark.pages, pytest.mark.cluster, pytest.mark.usefixtures("empty_folder")]
 
 ARCHIVE = "docs/guide/archive.md"
 DATA = "docs/guide/data.md"
@@ -37,13 +35,6 @@ QUOTAS = "docs/guide/quotas.md"
 SECURITY = "docs/security.md"
 SERVICE = "docs/guide/service.md"
 SLOW = "docs/guide/slow.md"
-
-
-@pytest.fixture(autouse=True)
-def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
 
 
 def commands(page: str, words: str) -> str:
@@ -172,8 +163,7 @@ def test_data_of_a_folder_is_shown_exported_and_erased() -> None:
     require("jq")
     Path("bank.py").write_text(blocks("docs/guide/transactions.md", "python")[0])
     examples = blocks(DATA, "python")
-    output = subprocess.check_output([sys.executable, "-B", "-c", "\n".join(examples)], text=True)
-    assert_comments_show(examples, output)
+    assert_comments_show(examples, run_program(*examples))
 
     page = "".join(blocks(DATA, "console"))
     for words in "--state -b", "--path":

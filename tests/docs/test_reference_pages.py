@@ -10,24 +10,17 @@ from __future__ import annotations
 import re
 import shlex
 import subprocess
-import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 from support.dev import CONCOORD
-from support.pages import blocks, run
+from support.pages import blocks, python, run
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = [pytest.mark.pages, pytest.mark.cluster]
-
-
-@pytest.fixture(autouse=True)
-def _empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.syspath_prepend(tmp_path)
+pytestmark = [pytest.mark.pages, pytest.mark.cluster, pytest.mark.usefixtures("empty_folder")]
 
 
 def programs(page: str) -> Iterator[str]:
@@ -43,10 +36,6 @@ def programs(page: str) -> Iterator[str]:
         else:
             examples.append(example)
     yield "\n".join(examples)
-
-
-def python(*arguments: str) -> str:
-    return subprocess.check_output([sys.executable, "-B", *arguments], text=True)
 
 
 def assert_output_is_in_comments(program: str, output: str) -> None:

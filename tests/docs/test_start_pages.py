@@ -13,20 +13,11 @@ from pathlib import Path
 
 import pytest
 from support.dev import Dev
-from support.pages import ADDRESSES, assert_comments_show, blocks
+from support.pages import ADDRESSES, assert_comments_show, blocks, python, run_program
 from support.paths import CONCOORD, ROOT
 from support.waiting import until
 
-pytestmark = pytest.mark.pages
-
-
-@pytest.fixture(autouse=True)
-def _folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-
-
-def python(*arguments: str | Path) -> str:
-    return subprocess.check_output([sys.executable, "-B", *arguments], text=True)
+pytestmark = [pytest.mark.pages, pytest.mark.usefixtures("empty_folder")]
 
 
 @pytest.mark.cluster
@@ -42,7 +33,7 @@ def test_readme_prints_what_it_shows_on_three_replicas(tmp_path: Path) -> None:
     Path("savings.py").write_text(script)
     with Dev(tmp_path, "savings") as dev:
         opening = ADDRESSES.sub(dev.bootstrap, opening)
-        assert_comments_show([opening, *calls], python("-c", "".join([opening, *calls])))
+        assert_comments_show([opening, *calls], run_program(opening, *calls))
         Path("savings.py").write_text(script.replace("Account:\n", f"Account:\n    {index}\n"))
         until(lambda: "now run the new version" in dev.log())
         assert_comments_show([search], python("-c", opening.partition("print")[0] + search))
@@ -59,7 +50,7 @@ def test_demo_prints_the_lines_of_the_readme() -> None:
 @pytest.mark.cluster
 def test_program_of_the_examples_calls_the_bank() -> None:
     examples = blocks("examples/README.md", "python")
-    assert_comments_show(examples, python("-c", *examples))
+    assert_comments_show(examples, run_program(*examples))
 
 
 def run_commands(block: str) -> list[str]:
@@ -86,6 +77,6 @@ def test_page_on_installation_lists_each_extra() -> None:
 def test_code_and_commands_of_the_cheat_sheet_work() -> None:
     bank, *examples = blocks("docs/cheat-sheet.md", "python")
     Path("bank.py").write_text(bank)
-    assert_comments_show(examples, python("-c", "\n".join(examples)))
+    assert_comments_show(examples, run_program(*examples))
     names, state, _, balance, *_ = run_commands(*blocks("docs/cheat-sheet.md", "console"))
     assert ("ada" in names, "ada@example.org" in state, balance) == (True, True, "77\n")

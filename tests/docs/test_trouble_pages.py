@@ -10,11 +10,11 @@ import re
 import shlex
 import subprocess
 import sys
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 from support.folders import Project
-from support.pages import assert_comments_show, blocks
+from support.pages import assert_comments_show, blocks, run_program
 from support.paths import ROOT
 from support.waiting import until
 
@@ -22,20 +22,9 @@ from concoord import Session
 from concoord.proxy.jobs import Jobs
 from concoord.testing import Cluster
 
-if TYPE_CHECKING:
-    from pathlib import Path
-
 pytestmark = pytest.mark.pages
 
 TROUBLESHOOTING = "docs/troubleshooting.md"
-
-
-@pytest.fixture
-def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Enter an empty folder, from which modules can be imported."""
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
-    return tmp_path
 
 
 def product_source() -> str:
@@ -82,22 +71,22 @@ def test_change_of_a_copy_is_lost(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_transfer_between_clusters_arrives_after_an_outage(folder: Path) -> None:
+@pytest.mark.usefixtures("empty_folder")
+def test_transfer_between_clusters_arrives_after_an_outage() -> None:
     clusters, accounts, credit = blocks("docs/limits.md", "python")
-    (folder / "accounts.py").write_text(accounts)
-    (folder / "credit.py").write_text(credit)
+    Path("accounts.py").write_text(accounts)
+    Path("credit.py").write_text(credit)
     classes = ["accounts.Account", "concoord.object.jobs.Jobs"]
 
     def client(code: str) -> str:
-        command = [sys.executable, "-c", f"from clusters import account; print({code})"]
-        return subprocess.check_output(command, text=True).strip()
+        return run_program(f"from clusters import account; print({code})").strip()
 
     with contextlib.ExitStack() as stack:
         a, b = (stack.enter_context(Cluster(1, classes, durable=True)) for _ in "ab")
         clusters = clusters.replace("10.0.1.1,10.0.1.2,10.0.1.3", a.address)
         clusters = clusters.replace("10.0.2.1,10.0.2.2,10.0.2.3", b.address)
         assert "10.0." not in clusters
-        (folder / "clusters.py").write_text(clusters)
+        Path("clusters.py").write_text(clusters)
         b.replicas[0].kill()
         worker = stack.enter_context(subprocess.Popen([sys.executable, "credit.py", "a"]))
         stack.callback(worker.kill)
