@@ -523,6 +523,8 @@ class ObjectRemovedError(ConcoordError, LookupError):
 class TooLargeError(RefusedError, ValueError):
     """The arguments of the call are too large, or a transaction or a search exceeds a limit.
 
+    An atomic method also raises this error if its result takes more than 4 MiB.
+
     Effect: None, unless the error is also a `PartlyRunError`.
 
     Remedy: Split the work into several calls. The message names the limit. If the calls of a
@@ -533,7 +535,8 @@ class TooLargeError(RefusedError, ValueError):
 class ResultTooLargeError(ConcoordError, ValueError, PartlyRunError):
     """The result of the call is too large for a reply.
 
-    Effect: The call has run, and its changes stay.
+    Effect: The call has run, and the changes of a method that is not atomic stay. An atomic method
+    is undone. It raises `TooLargeError` instead, unless its result is an iterator.
 
     Remedy: Let the method return its result in parts. Repeat the call only if it is safe to repeat.
     """

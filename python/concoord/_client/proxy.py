@@ -234,9 +234,9 @@ class Proxy(BaseProxy):
         The end of the block sends the calls. If calls raise exceptions, all calls still run, and
         the end of the block raises the first exception.
 
-        A read-only call may overtake the earlier calls of the block. `Session.batch` keeps the
-        order of all calls, and also takes calls of several objects. If the object's class has its
-        own method `batch`, use `concoord.batch`.
+        A read-only call may overtake the earlier calls of the block, and then does not see their
+        changes. `Session.batch` keeps the order of all calls, and also takes calls of several
+        objects. If the object's class has its own method `batch`, use `concoord.batch`.
 
         Returns:
             A context manager. After the block, its list `results` has the result or the exception

@@ -49,8 +49,9 @@ def call_later(seconds: Duration, method: str, /, *args: Any, **kwargs: Any) -> 
     `concoord.log_time`, which stands still while the cluster has no leader or the folder is closed.
 
     Args:
-        seconds: A `Duration`. Even with 0, the timer fires only after the running call. While the
-            cluster has the version of release 2.0, the duration must be a number.
+        seconds: A `Duration`. Even with 0, the timer fires only after the running call, with a
+            later log entry. While the cluster has the version of release 2.0, the duration must be
+            a number.
         method: The name of the method. Its result is ignored, and its exception is logged.
         *args: The positional arguments of the method.
         **kwargs: The keyword arguments of the method.
