@@ -57,7 +57,7 @@ pub use self::compat::Compat;
 pub use self::destination::{Destination, folder_of};
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 use self::linux as system;
-pub use self::polled_socket::PolledSocket;
+pub use self::polled_socket::{PolledSocket, wait_readable};
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 use self::portable as system;
 pub use self::shared_page::SharedPage;

@@ -39,7 +39,7 @@ pub use self::memory::{
     MemoryConnector, MemoryListener, MemoryStream, PipeReader, PipeWriter, block_on,
 };
 #[cfg(feature = "tokio")]
-pub use self::unix_socket::{UnixReader, UnixWriter};
+pub use self::unix_socket::{UnixReader, UnixWriter, split as split_unix_socket};
 pub use concoord_protocol::address::is_folder_address;
 
 /// Listens for clients of this host, in addition to the TCP socket of a replica at that address.

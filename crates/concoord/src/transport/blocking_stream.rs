@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use super::memory::{MemoryStream, block_on};
@@ -11,7 +12,7 @@ use super::memory::{MemoryStream, block_on};
 /// [`ErrorKind::WouldBlock`] or [`ErrorKind::TimedOut`].
 #[derive(Debug)]
 pub(crate) enum BlockingStream {
-    Socket(TcpStream),
+    Socket { socket: TcpStream, timeout: Duration },
     Memory { stream: MemoryStream, timeout: Duration },
 }
 
@@ -20,12 +21,15 @@ impl BlockingStream {
         socket.set_nonblocking(false)?;
         socket.set_read_timeout(Some(timeout))?;
         socket.set_write_timeout(Some(timeout))?;
-        Ok(Self::Socket(socket))
+        Ok(Self::Socket { socket, timeout })
     }
 
     pub(crate) fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
-            Self::Socket(socket) => (&*socket).read(buffer),
+            Self::Socket { socket, timeout } => {
+                concoord_os::wait_readable(socket.as_fd(), *timeout)?;
+                (&*socket).read(buffer)
+            }
             Self::Memory { stream, timeout } => read_memory(stream, buffer, *timeout),
         }
     }
@@ -33,7 +37,7 @@ impl BlockingStream {
     /// Reads without waiting. No other thread may use the stream meanwhile.
     pub(crate) fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match self {
-            Self::Socket(socket) => {
+            Self::Socket { socket, .. } => {
                 let read = socket.set_nonblocking(true).and_then(|()| (&*socket).read(buffer));
                 socket.set_nonblocking(false).and(read)
             }
@@ -43,7 +47,7 @@ impl BlockingStream {
 
     pub(crate) fn write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Self::Socket(socket) => (&*socket).write(bytes),
+            Self::Socket { socket, .. } => (&*socket).write(bytes),
             Self::Memory { stream, timeout } => {
                 block_on(*timeout, stream.writer.writable());
                 stream.writer.try_write(bytes)
@@ -55,7 +59,7 @@ impl BlockingStream {
     pub(crate) fn shut_down(&self) {
         match self {
             // An error means that the connection is already closed.
-            Self::Socket(socket) => drop(socket.shutdown(Shutdown::Both)),
+            Self::Socket { socket, .. } => drop(socket.shutdown(Shutdown::Both)),
             Self::Memory { stream, .. } => stream.shut_down(),
         }
     }

@@ -28,7 +28,11 @@ pub struct UnixWriter {
     is_full: AtomicBool,
 }
 
-pub(super) fn split(socket: TcpStream) -> io::Result<(UnixReader, UnixWriter)> {
+/// Splits a Unix socket that does not block, wrapped in a `TcpStream`.
+///
+/// # Errors
+/// If the runtime can't watch it.
+pub fn split(socket: TcpStream) -> io::Result<(UnixReader, UnixWriter)> {
     let socket = Arc::new(watch(socket, Interest::READABLE)?);
     Ok((UnixReader(Arc::clone(&socket)), UnixWriter { socket, is_full: false.into() }))
 }
@@ -63,7 +67,28 @@ impl UnixReader {
 
 impl UnixWriter {
     pub(super) fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.socket.get_ref().write(bytes);
+        self.try_send(|mut socket| socket.write(bytes))
+    }
+
+    /// Calls `send` until the socket takes some bytes, and returns their number.
+    ///
+    /// # Errors
+    /// Any error of `send` except [`io::ErrorKind::WouldBlock`].
+    pub async fn send_with(
+        &self,
+        send: impl Fn(&TcpStream) -> io::Result<usize>,
+    ) -> io::Result<usize> {
+        loop {
+            self.writable().await?;
+            match self.try_send(&send) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                sent => return sent,
+            }
+        }
+    }
+
+    fn try_send(&self, send: impl FnOnce(&TcpStream) -> io::Result<usize>) -> io::Result<usize> {
+        let written = send(self.socket.get_ref());
         let is_full = written.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::WouldBlock);
         self.is_full.store(is_full, Relaxed);
         written

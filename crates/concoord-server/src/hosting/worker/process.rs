@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use concoord::transport::{ReadHalf, UnixWriter, split_unix_socket};
 use concoord_protocol::code::{Code, Migration, Sources};
 use concoord_protocol::limits::FRAME_BYTES_MAX;
 use concoord_protocol::message::{
@@ -22,9 +23,6 @@ use concoord_protocol::platform::Platform;
 use concoord_protocol::version::Version;
 use concoord_store::Tables;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
-use tokio::io::AsyncWriteExt;
-use tokio::net::UnixStream;
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
@@ -66,7 +64,7 @@ impl Mismatch {
 }
 
 /// Reads the next message of the worker.
-pub(super) async fn next(reader: &mut Reader<OwnedReadHalf>) -> Result<FromWorker, ReadError> {
+pub(super) async fn next(reader: &mut Reader) -> Result<FromWorker, ReadError> {
     loop {
         if let Some(frame) = take_frame(&mut reader.pending, FRAME_BYTES_MAX)? {
             return Ok(read_message(&frame)?);
@@ -80,8 +78,8 @@ pub(super) struct Process {
     pub(super) child: Child,
     /// The process group, until it is killed. Kept because a reaped `child` has no id.
     group: Option<Pid>,
-    pub(super) reader: Reader<OwnedReadHalf>,
-    pub(super) writer: OwnedWriteHalf,
+    pub(super) reader: Reader,
+    pub(super) writer: UnixWriter,
     pub(super) states: RefCell<StatePipes>,
     /// The last lines of its standard error.
     pub(super) tail: Rc<Tail>,
@@ -205,7 +203,7 @@ impl Process {
     pub(super) async fn tell(&mut self, request: &ToWorker) -> io::Result<()> {
         let mut frame = BytesMut::new();
         write_frame(request, &mut frame);
-        self.writer.write_all_buf(&mut frame).await
+        state_pipes::send_bytes(&self.writer, &mut frame).await
     }
 
     /// Restores and migrates a state that other code has written. Returns the new state.
@@ -249,7 +247,7 @@ impl Process {
     ) -> Result<Option<String>, ReadError> {
         let mut frame = BytesMut::new();
         write_frame(&request, &mut frame);
-        state_pipes::send(&mut self.writer, &mut frame, state_pipes::write(state)?).await?;
+        state_pipes::send(&self.writer, &mut frame, state_pipes::write(state)?).await?;
         let FromWorker::Restored(Err(reason)) = next(&mut self.reader).await? else {
             return Ok(None);
         };
@@ -269,7 +267,7 @@ impl Process {
         let mut frame = BytesMut::new();
         let (states, id) = (self.states.get_mut(), SnapshotId::Export(0));
         write_frame(&save, &mut frame);
-        state_pipes::send(&mut self.writer, &mut frame, states.read(id)?).await?;
+        state_pipes::send(&self.writer, &mut frame, states.read(id)?).await?;
         let reader = states.take(id).expect("it was just added");
         loop {
             if let FromWorker::Snapshot(_, written) = next(&mut self.reader).await? {
@@ -387,7 +385,7 @@ async fn ask(
     write_frame(&request, &mut frame);
     let (socket, guard) = tables.serve()?;
     process.records = Some(guard);
-    state_pipes::send(&mut process.writer, &mut frame, socket.try_clone()?).await?;
+    state_pipes::send(&process.writer, &mut frame, socket.try_clone()?).await?;
     let answer = next(&mut process.reader).await;
     // Keep a copy of the socket until the worker has received its own. The kernel of macOS may shut
     // down a socket whose only reference is in an unread message.
@@ -402,7 +400,7 @@ fn program(command: &[OsString]) -> String {
 fn spawn(command: &[OsString], spool_folder: Option<&Path>) -> io::Result<Process> {
     let (ours, theirs) = Socket::pair()?;
     ours.set_nonblocking(true)?;
-    let (reader, writer) = UnixStream::from_std(ours)?.into_split();
+    let (reader, writer) = split_unix_socket(OwnedFd::from(ours).into())?;
     let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let mut command = Command::from(python_process::command(program));
     command
@@ -435,7 +433,7 @@ fn spawn(command: &[OsString], spool_folder: Option<&Path>) -> io::Result<Proces
     Ok(Process {
         group: pid(&child),
         child,
-        reader: Reader::new(reader),
+        reader: Reader::new(ReadHalf::Unix(reader)),
         writer,
         states: RefCell::default(),
         tail,

@@ -13,14 +13,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
+use concoord::transport::UnixWriter;
 use concoord_protocol::message::{SnapshotId, Written};
 use concoord_store::NamedChanges;
 use rustix::cmsg_space;
 use rustix::io::Errno;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
-use tokio::io::{AsyncWriteExt, Interest};
-use tokio::net::UnixStream;
-use tokio::net::unix::OwnedWriteHalf;
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::task::Task;
@@ -212,23 +210,31 @@ fn pipe() -> io::Result<(PipeReader, PipeWriter)> {
 
 /// Sends `frame` together with a file descriptor.
 pub(super) async fn send(
-    writer: &mut OwnedWriteHalf,
+    writer: &UnixWriter,
     frame: &mut BytesMut,
     descriptor: OwnedFd,
 ) -> io::Result<()> {
-    let socket: &UnixStream = writer.as_ref();
-    let sent = socket
-        .async_io(Interest::WRITABLE, || send_with_descriptor(socket, frame, descriptor.as_fd()))
+    let sent = writer
+        .send_with(|socket| send_with_descriptor(socket.as_fd(), frame, descriptor.as_fd()))
         .await?;
     // The pipe ends only when all copies of the worker's end are closed.
     drop(descriptor);
     // The socket may have taken only a part of the frame. The descriptor has been sent with it.
     frame.advance(sent);
-    writer.write_all_buf(frame).await
+    send_bytes(writer, frame).await
+}
+
+/// Sends all of `bytes`, and removes each part from `bytes` as soon as that part is sent.
+pub(super) async fn send_bytes(writer: &UnixWriter, bytes: &mut BytesMut) -> io::Result<()> {
+    while !bytes.is_empty() {
+        let sent = writer.send_with(|mut socket| socket.write(bytes)).await?;
+        bytes.advance(sent);
+    }
+    Ok(())
 }
 
 fn send_with_descriptor(
-    socket: &UnixStream,
+    socket: BorrowedFd<'_>,
     frame: &[u8],
     descriptor: BorrowedFd<'_>,
 ) -> io::Result<usize> {

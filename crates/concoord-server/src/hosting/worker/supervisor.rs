@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use concoord::transport::UnixWriter;
 use concoord_core::journal::{Journal, NextMessage};
 use concoord_core::reconcile::PartialCheckpoint;
 use concoord_core::replica::{Event, SavedChanges};
@@ -17,8 +18,6 @@ use concoord_protocol::message::{
     ExportPage, FromWorker, SnapshotId, ToWorker, Written, write_frame,
 };
 use concoord_protocol::unit::Mark;
-use tokio::io::AsyncWriteExt;
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{Notify, SetOnce, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -266,7 +265,7 @@ impl Host {
     /// Sends requests. Returns when the worker can't be written to or must be replaced.
     async fn write(
         &self,
-        writer: &mut OwnedWriteHalf,
+        writer: &UnixWriter,
         states: &RefCell<StatePipes>,
         monitor: &Monitor,
     ) -> String {
@@ -305,7 +304,7 @@ impl Host {
     /// Handles the answers of the worker. Returns when it has closed its socket or sent nonsense.
     async fn read(
         self: &Rc<Self>,
-        reader: &mut Reader<OwnedReadHalf>,
+        reader: &mut Reader,
         states: &RefCell<StatePipes>,
         monitor: &Monitor,
     ) -> String {
@@ -470,11 +469,11 @@ impl Host {
 async fn send(
     next: NextMessage,
     out: &mut BytesMut,
-    writer: &mut OwnedWriteHalf,
+    writer: &UnixWriter,
     states: &RefCell<StatePipes>,
 ) -> io::Result<()> {
     match next {
-        NextMessage::Frame | NextMessage::Nothing => writer.write_all_buf(out).await,
+        NextMessage::Frame | NextMessage::Nothing => state_pipes::send_bytes(writer, out).await,
         NextMessage::SaveState(request, id) => {
             write_frame(&request, out);
             let pipe = if matches!(request, ToWorker::SaveChanges(..)) {
