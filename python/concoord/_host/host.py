@@ -480,6 +480,10 @@ class Host:
     # Only an upgrade calls the next four methods. They import `migration` late, so that other
     # workers start faster.
 
+    def prepare_export(self) -> None:
+        """Import the code for an upgrade once. Otherwise each forked process would import it."""
+        from concoord._host.migration import pages, stored_types  # noqa: F401 - see above
+
     def export_page(self, page: StoredPage, renamed: dict[str, str], direction: int) -> bytes:
         """In the old worker of an upgrade: pickle a page of records for the new worker."""
         from concoord._host.migration import by_outline, pages, rollback

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import gc
 import json
 import linecache
 import os
@@ -65,6 +66,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("classes", nargs="+", metavar="module.Class")
     options = parser.parse_args(arguments)
     if options.warnings and options.classes == ["-"]:
+        # The modules stay until the end, so no collection of garbage needs to look at them.
+        gc.freeze()
         # An upgrade starts this process early, and names the classes once a worker has loaded them.
         options.classes = sys.stdin.buffer.read().decode().splitlines()
     compat = Compat.from_env()

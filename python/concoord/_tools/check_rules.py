@@ -14,7 +14,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from concoord._base.compat import Compat
-from concoord._client import aio, proxy
+from concoord._client import proxy
 from concoord._host.code import signatures
 from concoord._host.code.classes import GUARDS_HOOK
 from concoord._host.state.serializer import RESTORE, SNAPSHOT
@@ -202,7 +202,10 @@ def _is_proxy(name: str) -> bool:
             value = pkgutil.resolve_name(name)
     # Not `isinstance`, which would run the code of lazy objects.
     cls = value if issubclass(type(value), type) else type(value)
-    return issubclass(cls, (proxy.Proxy, aio.Proxy)) and module != "concoord"
+    # No proxy for asyncio exists before its module is imported, and that import is slow.
+    aio = sys.modules.get("concoord._client.aio")
+    bases = (proxy.Proxy, aio.Proxy) if aio else proxy.Proxy
+    return issubclass(cls, bases) and module != "concoord"
 
 
 def _check_readonly(program: Program, node: ast.expr) -> Iterator[Fault]:

@@ -121,6 +121,7 @@ python_class! {
         fn show_waits(object: &Bound<'py, Contents>, name: &str, start_ms: i64) -> Any<'py>;
         fn show_held(object: &Bound<'py, Contents>, class: &str, name: &str) -> Any<'py>;
 
+        fn prepare_export();
         fn export_page(page: impl IntoPyObject<'py>, renamed: &BTreeMap<String, String>, direction: u8) -> PyBackedBytes;
         fn describe_types(class: &str, listed: &[u8], renamed: &BTreeMap<String, String>, direction: u8) -> PyBackedBytes;
         fn compare_types(pipe: i32);

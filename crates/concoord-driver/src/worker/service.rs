@@ -160,6 +160,7 @@ impl<'py> Service<'py> {
             ToWorker::Revert => self.reverts = true,
             ToWorker::ExportPage(id, page) => {
                 let driver = self.driver(page.version)?;
+                driver.objects().host().prepare_export(py)?;
                 let export = migration::export(py, driver.objects(), page);
                 self.connection.fork(py, id, || export().map(Pickled::State))?;
             }
