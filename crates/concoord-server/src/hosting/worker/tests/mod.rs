@@ -322,7 +322,7 @@ fn restored_state_is_restored_again_in_a_new_worker() {
 fn invalid_state_is_refused_and_the_next_one_is_restored() {
     hosted(|mut hosted| async move {
         hosted.worker.request(WorkerAction::Restore(Bytes::from_static(b"?")));
-        assert!(matches!(hosted.event().await, Event::NotLoaded(_)));
+        assert!(matches!(hosted.event().await, Event::Restored(Err(_))));
         hosted.worker.request(WorkerAction::Restore(vec![0; 8].into()));
         assert!(matches!(hosted.event().await, Event::Restored(Ok(()))));
     });
