@@ -222,6 +222,7 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
                 return Err(failure);
             }
             note(format!("Not yet: {}", failure.message));
+            voters.delete_backup();
             voters = voters.wait_for_more(&boot, &IS_INTERRUPTED)?;
         }
     })
@@ -304,7 +305,8 @@ fn report_earlier_files(options: &Options, files: Vec<String>) -> Result<(), Fai
     if files.is_empty() || options.rollback {
         return Ok(());
     }
-    if options.names_nothing() {
+    // `--repeat-calls` can't be combined with a class.
+    if options.names_nothing() && !options.repeat_calls {
         let text = format!(
             "the cluster has had this version of {} before, so the files on this host may be out of \
              date. To install them anyway, name a CLASS",

@@ -1,10 +1,11 @@
 //! Switches a cluster to another Python or other packages after a rolling update. Such an upgrade is a
 //! *conversion*: the replicas that await it convert the objects without the old environment.
 
-use std::path::Path;
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use concoord::Status;
 use concoord_protocol::code::{Repeats, UpgradeError};
@@ -30,6 +31,9 @@ const BACKUP_FOLDER: &str = "./concoord-backups";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// `--wait` tries again after this time even without news, since a link may have failed only briefly.
+const RETRY_INTERVAL: Duration = Duration::from_mins(1);
+
 /// The voters that hold objects, at one moment.
 #[derive(Default)]
 pub(super) struct Voters {
@@ -40,6 +44,8 @@ pub(super) struct Voters {
     /// The voters that answer, but neither await nor serve, as during their start.
     unready: Vec<Status>,
     has_old_version: bool,
+    /// The backup that was saved from these voters.
+    backup: Cell<Option<PathBuf>>,
 }
 
 impl Voters {
@@ -139,7 +145,7 @@ impl Voters {
     }
 
     /// Waits until most voters await an upgrade, and something has changed since this moment that may let
-    /// the next attempt succeed.
+    /// the next attempt succeed, or [`RETRY_INTERVAL`] has passed.
     pub(super) fn wait_for_more(
         &self,
         boot: &str,
@@ -148,6 +154,7 @@ impl Voters {
         note("Waiting for hosts with this Python and these packages. Ctrl-C ends the wait.");
         let mut shown = self.awaiting.len();
         let mut has_news = false;
+        let retry_at = Instant::now() + RETRY_INTERVAL;
         loop {
             thread::sleep(POLL_INTERVAL);
             if is_interrupted.load(Ordering::Relaxed) {
@@ -165,7 +172,8 @@ impl Voters {
             has_news |= now.serving.len() > self.serving.len();
             has_news |= now.awaiting.iter().any(|status| !self.has_seen(status));
             has_news |= now.unready.len() != self.unready.len();
-            if has_news && now.conversion(false).is_some() {
+            let is_due = has_news || Instant::now() >= retry_at;
+            if is_due && now.conversion(false).is_some() {
                 return Ok(now);
             }
         }
@@ -213,6 +221,15 @@ impl Voters {
         write_requested_backup(output, &file, cluster, connection, &request, SILENCE_MAX)?;
         copies.delete_oldest();
         report.backup(&file);
+        self.backup.set(Some(file));
         Ok(())
+    }
+
+    /// Deletes the backup of an attempt that has changed nothing. Otherwise many attempts would displace
+    /// the backups of earlier conversions.
+    pub(super) fn delete_backup(&self) {
+        if let Some(file) = self.backup.take() {
+            KeptCopies::delete(&file);
+        }
     }
 }
