@@ -12,6 +12,7 @@ mod cluster_calls;
 mod cluster_classes;
 mod command_groups;
 mod commands;
+mod examples;
 mod exit;
 mod member_statuses;
 mod options;
@@ -264,7 +265,8 @@ where
 }
 
 fn read_command_line(arguments: &[OsString]) -> Result<Program, clap::Error> {
-    let command = parse::with_clean_values(command_groups::add_to(Program::command()));
+    let command = examples::add_to(command_groups::add_to(Program::command()));
+    let command = parse::with_clean_values(command);
     Program::from_arg_matches(&command.try_get_matches_from(arguments)?)
 }
 

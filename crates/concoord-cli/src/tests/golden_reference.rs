@@ -114,6 +114,9 @@ fn section(
     if let (Some(text), None) = (command.get_after_help(), command.get_after_long_help()) {
         blocks.push(format!("```text\n{text}\n```"));
     }
+    if let Some(script) = crate::examples::script(name) {
+        blocks.push(format!("```sh\n{script}\n```"));
+    }
     blocks
 }
 

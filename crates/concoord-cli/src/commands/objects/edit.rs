@@ -13,9 +13,6 @@ use crate::exit::{Exit, Failure, unexpected_answer};
 use crate::output::{say_result, titled};
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:
-  concoord objects edit Invoice 17 status=paid data.cents=500 --expect status=open
-  concoord objects edit Invoice 17 note:=null 'tags:=[\"late\"]' 'due:={\"$date\": \"2030-06-01\"}'")]
 pub(crate) struct Options {
     /// Name of the class, such as shop.Invoice or Invoice
     class: String,
