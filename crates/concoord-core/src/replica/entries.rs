@@ -80,7 +80,8 @@ impl Replica {
         self.base.machine.set_times(times);
         // A leader that has proposed commands in its term has seen to the salt.
         let consensus = self.base.facts().consensus;
-        if !commands.is_empty() && term == consensus.term() && !consensus.is_leader() {
+        let follows = consensus.leader().is_some() && !consensus.is_leader();
+        if follows && term == consensus.term() && !commands.is_empty() {
             self.requests.note_following();
         }
         if let Some(Command::Salt(salt)) = commands.first() {

@@ -17,12 +17,8 @@ use concoord_protocol::limits::FORWARDED_BYTES_MAX;
 use concoord_protocol::view::ReplicaId;
 
 use super::hosted::OpenRead;
-use super::short_methods::ShortMethods;
+use super::short_methods::{QUICK, SLOW, ShortMethods};
 use crate::replica::base::HealthReports;
-
-/// A member is *slow* if its oldest unanswered read has taken longer than this. A slow member gets
-/// further reads only if all members are slow.
-pub(super) const SLOW: Duration = Duration::from_millis(200);
 
 /// The leader takes back a read that a member has not begun within this time, if the member has stalled
 /// or another member is free.
@@ -62,6 +58,8 @@ pub(crate) struct Assignment {
 struct Member {
     /// When the member last answered a read.
     answered_at: Duration,
+    /// The last wait for an answer of the member that was longer than a quick read.
+    last_delay: Delay,
     /// The delegated reads that the member has not answered, by their numbers.
     reads: BTreeMap<u64, SentRead>,
     bytes: usize,
@@ -71,6 +69,12 @@ struct Member {
     /// Whether the member has answered nothing for `BEGIN_TIMEOUT`, and is not running a read. It gets
     /// no further reads until it answers.
     is_stalled: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Delay {
+    length: Duration,
+    ended_at: Duration,
 }
 
 struct SentRead {
@@ -84,9 +88,21 @@ struct KeptRead {
 }
 
 impl Member {
-    /// Returns how long the member's worker may have spent on a read that it got at `sent_at`.
-    fn running_time(&self, sent_at: Duration, now: Duration) -> Duration {
+    /// Returns how long the leader has waited for the member's next answer, which is due for a read that
+    /// was sent at `sent_at`.
+    fn waiting_time(&self, sent_at: Duration, now: Duration) -> Duration {
         now.saturating_sub(sent_at.max(self.answered_at))
+    }
+
+    /// Records the answer to a read that was sent at `sent_at`. Returns how long that read may have run.
+    /// A worker answers several reads together, so each read that was open during a delay may be its cause.
+    fn note_answer(&mut self, sent_at: Duration, now: Duration) -> Duration {
+        let waited = self.waiting_time(sent_at, now);
+        self.answered_at = now;
+        if waited > QUICK {
+            self.last_delay = Delay { length: waited, ended_at: now };
+        }
+        if sent_at < self.last_delay.ended_at { self.last_delay.length } else { waited }
     }
 
     fn is_slow(&self, now: Duration) -> bool {
@@ -125,7 +141,7 @@ impl Delegation {
     pub(crate) fn rule_out_slow_reads(&mut self, now: Duration) {
         for member in self.members.values() {
             if let Some(oldest) = member.reads.values().next()
-                && member.running_time(oldest.sent_at, now) > SLOW
+                && member.waiting_time(oldest.sent_at, now) > SLOW
             {
                 self.short_methods.rule_out(&oldest.read.call);
             }
@@ -185,8 +201,7 @@ impl Delegation {
         }
         let SentRead { read, sent_at } = member.reads.remove(&number)?;
         member.bytes -= read.call.size();
-        self.short_methods.learn(&read.call, outcome, member.running_time(sent_at, now));
-        member.answered_at = now;
+        self.short_methods.learn(&read.call, outcome, member.note_answer(sent_at, now));
         Some(read)
     }
 

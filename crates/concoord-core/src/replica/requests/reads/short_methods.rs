@@ -10,10 +10,12 @@ use std::time::Duration;
 use concoord_protocol::call::{Call, Outcome};
 use concoord_protocol::operation::Operation;
 
-use super::delegation::SLOW;
+/// A read is *slow* if it takes longer than this. A member whose oldest unanswered read is slow gets
+/// further reads only if all members have such a read.
+pub(super) const SLOW: Duration = Duration::from_millis(200);
 
 /// The time that a quick read may take.
-const QUICK: Duration = Duration::from_millis(10);
+pub(super) const QUICK: Duration = Duration::from_millis(10);
 
 /// The highest score. A method is short only while it has this score. Each quick read adds 1.
 const SHORT_SCORE: u32 = 100;
