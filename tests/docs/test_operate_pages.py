@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import httpx
 import pytest
 from support.needs import require
-from support.pages import assert_comments_show, blocks, run, run_program
+from support.pages import assert_comments_show, blocks, python, run, run_program
 from support.waiting import until
 
 from concoord.testing import COUNTER
@@ -182,3 +182,22 @@ def test_data_of_a_folder_is_shown_exported_and_erased() -> None:
 def test_programs_of_the_guides_to_containers_run(page: str, tmp_path: Path) -> None:
     shell("concoord key show >/dev/null; concoord key client web --call '*' -o web.token")
     assert run(blocks(page, "python"), COUNTER, tmp_path / "example.py") == "1\n"
+
+
+def test_learner_on_the_same_host_joins_and_reads_see_the_writes() -> None:
+    Path("wallet.py").write_text(blocks("docs/guide/events.md", "python")[0])
+    first, second = free_ports(2)
+    lines = commands(SLOW, "--learner").replace("14000", str(first)).replace("14001", str(second))
+    voter, learner = lines.splitlines()
+    with running(voter):
+        until(lambda: answers(f"http://127.0.0.1:{first}/readyz"))
+        with running(learner):
+            until(lambda: answers(f"http://127.0.0.1:{second}/readyz"))
+            assert "learner" in shell(f"concoord members -b 127.0.0.1:{first}")
+            program = f"""
+import concoord, wallet
+ann = concoord.open("127.0.0.1:{first}?reads=followers").get(wallet.Wallet, "ann")
+ann.book(5)
+print(ann.balance)
+"""
+            assert python("-c", program) == "5\n"

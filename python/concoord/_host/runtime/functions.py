@@ -283,8 +283,9 @@ def caller() -> Caller:
         A `Caller`. A call through `concoord.get` has the caller of the outer call.
 
     Raises:
-        RuntimeError: The running code has no caller, because it is a constructor, a timer, a hook
-            or a call of `concoord.call_when_lost`. Pass the caller to that code as an argument.
+        RuntimeError: The running code has no caller, because it is a timer, a hook, a call of
+            `concoord.call_when_lost`, or a constructor that one of these has called. Pass the
+            caller to that code as an argument.
     """
     fields = running_for("concoord.caller", NOT_WITHOUT_CALL).caller()
     if fields is None:
