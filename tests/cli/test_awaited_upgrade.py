@@ -196,8 +196,6 @@ def test_waiting_upgrade_goes_on_when_the_last_worker_returns(tmp_path):
         assert upgrade.wait() == 0, hosts.logs()
         assert order.add(1) == 2
         assert order.sizes() == [0, 1]
-        backups = list((hosts.folder / "concoord-backups").iterdir())
-        assert len(backups) == 1, "the failed attempt has left its backup"
 
 
 @pytest.mark.long

@@ -5,6 +5,7 @@ The driver's `python/host.rs` declares the same methods.
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import os
 import pickle
@@ -482,7 +483,10 @@ class Host:
 
     def prepare_export(self) -> None:
         """Import the code for an upgrade once. Otherwise each forked process would import it."""
-        from concoord._host.migration import pages, stored_types  # noqa: F401 - see above
+        # The installation may have changed. The forked process then reports the error, and this
+        # worker goes on serving.
+        with contextlib.suppress(Exception):
+            from concoord._host.migration import by_outline, pages, stored_types  # noqa: F401
 
     def export_page(self, page: StoredPage, renamed: dict[str, str], direction: int) -> bytes:
         """In the old worker of an upgrade: pickle a page of records for the new worker."""

@@ -210,6 +210,7 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
              packages, check -b and the key with `concoord status`: no replica has answered"
         }));
     }
+    let mut retry_after = conversion::FIRST_RETRY;
     options.report().during(|| {
         loop {
             voters.check_release()?;
@@ -222,8 +223,8 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
                 return Err(failure);
             }
             note(format!("Not yet: {}", failure.message));
-            voters.delete_backup();
-            voters = voters.wait_for_more(&boot, &IS_INTERRUPTED)?;
+            voters = voters.wait_for_more(&boot, retry_after, &IS_INTERRUPTED)?;
+            retry_after = (2 * retry_after).min(Duration::from_hours(1));
         }
     })
 }
@@ -305,8 +306,8 @@ fn report_earlier_files(options: &Options, files: Vec<String>) -> Result<(), Fai
     if files.is_empty() || options.rollback {
         return Ok(());
     }
-    // `--repeat-calls` can't be combined with a class.
-    if options.names_nothing() && !options.repeat_calls {
+    // `--repeat-calls` can't be combined with a class, so it only warns an operator who is present.
+    if options.names_nothing() && (options.wait || !options.repeat_calls) {
         let text = format!(
             "the cluster has had this version of {} before, so the files on this host may be out of \
              date. To install them anyway, name a CLASS",
@@ -459,6 +460,7 @@ fn carry_out(
     };
     options.report().result(&result, &text);
     if conversion.is_some() && result.get("upgraded") == Some(&Json::Bool(true)) {
+        conversion::delete_oldest_backups(options.backups.as_deref());
         voters.note_remaining_hosts();
     }
     Ok(())

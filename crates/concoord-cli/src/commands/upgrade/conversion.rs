@@ -1,8 +1,7 @@
 //! Switches a cluster to another Python or other packages after a rolling update. Such an upgrade is a
 //! *conversion*: the replicas that await it convert the objects without the old environment.
 
-use std::cell::Cell;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -31,8 +30,9 @@ const BACKUP_FOLDER: &str = "./concoord-backups";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// `--wait` tries again after this time even without news, since a link may have failed only briefly.
-const RETRY_INTERVAL: Duration = Duration::from_mins(1);
+/// `--wait` tries again after this time even without news, since a link may have failed only briefly. The
+/// time doubles with each attempt, because each attempt saves a backup.
+pub(super) const FIRST_RETRY: Duration = Duration::from_mins(1);
 
 /// The voters that hold objects, at one moment.
 #[derive(Default)]
@@ -44,8 +44,6 @@ pub(super) struct Voters {
     /// The voters that answer, but neither await nor serve, as during their start.
     unready: Vec<Status>,
     has_old_version: bool,
-    /// The backup that was saved from these voters.
-    backup: Cell<Option<PathBuf>>,
 }
 
 impl Voters {
@@ -145,16 +143,17 @@ impl Voters {
     }
 
     /// Waits until most voters await an upgrade, and something has changed since this moment that may let
-    /// the next attempt succeed, or [`RETRY_INTERVAL`] has passed.
+    /// the next attempt succeed, or until `retry_after` has passed.
     pub(super) fn wait_for_more(
         &self,
         boot: &str,
+        retry_after: Duration,
         is_interrupted: &AtomicBool,
     ) -> Result<Self, Failure> {
         note("Waiting for hosts with this Python and these packages. Ctrl-C ends the wait.");
         let mut shown = self.awaiting.len();
         let mut has_news = false;
-        let retry_at = Instant::now() + RETRY_INTERVAL;
+        let retry_at = Instant::now() + retry_after;
         loop {
             thread::sleep(POLL_INTERVAL);
             if is_interrupted.load(Ordering::Relaxed) {
@@ -219,17 +218,13 @@ impl Voters {
         let address = with_address(&cluster.bootstrap(), &source.replica.address);
         let connection = ReplicaConnection::open(&address, SILENCE_MAX)?;
         write_requested_backup(output, &file, cluster, connection, &request, SILENCE_MAX)?;
-        copies.delete_oldest();
         report.backup(&file);
-        self.backup.set(Some(file));
         Ok(())
     }
+}
 
-    /// Deletes the backup of an attempt that has changed nothing. Otherwise many attempts would displace
-    /// the backups of earlier conversions.
-    pub(super) fn delete_backup(&self) {
-        if let Some(file) = self.backup.take() {
-            KeptCopies::delete(&file);
-        }
-    }
+/// Deletes all but the last backups. Call it only after a conversion, so that failed attempts displace none.
+pub(super) fn delete_oldest_backups(folder: Option<&Path>) {
+    let folder = folder.unwrap_or_else(|| Path::new(BACKUP_FOLDER));
+    KeptCopies::before_conversions_in(folder).delete_oldest();
 }

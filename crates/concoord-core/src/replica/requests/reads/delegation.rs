@@ -99,10 +99,12 @@ impl Member {
     fn note_answer(&mut self, sent_at: Duration, now: Duration) -> Duration {
         let waited = self.waiting_time(sent_at, now);
         self.answered_at = now;
+        let was_open = sent_at < self.last_delay.ended_at;
+        let length = if was_open { waited.max(self.last_delay.length) } else { waited };
         if waited > QUICK {
-            self.last_delay = Delay { length: waited, ended_at: now };
+            self.last_delay = Delay { length, ended_at: now };
         }
-        if sent_at < self.last_delay.ended_at { self.last_delay.length } else { waited }
+        length
     }
 
     fn is_slow(&self, now: Duration) -> bool {
