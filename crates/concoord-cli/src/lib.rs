@@ -388,6 +388,9 @@ where
 
 #[cfg(test)]
 mod tests {
+    // Some commands with examples need the gateway.
+    #[cfg(feature = "gateway")]
+    mod example_tests;
     #[cfg(all(feature = "etcd", feature = "gateway", feature = "route53"))]
     mod golden_reference;
     mod option_tests;

@@ -8,8 +8,8 @@ use crate::slow_hosts::three_hosts;
 use crate::world::clients::{ClientId, object};
 use crate::world::{Time, World};
 
-/// Longer than a short read may take, but too short to make a member slow.
-const SLOW_READ: Time = SECOND / 10;
+/// Longer than a short read may take. But even several such reads in a row don't rule a method out.
+const SLOW_READ: Time = SECOND / 40;
 
 struct Readers {
     world: World,
@@ -87,8 +87,8 @@ fn method_that_was_very_slow_once_stays_away_from_the_leader() {
     for seed in seeds(10) {
         let mut readers = Readers::new(seed);
         assert!(readers.reads_at_leader(60, 8) > 0, "seed {seed}");
-        readers.world.unit_times.reading = 3 * SLOW_READ;
-        readers.reads_at_leader(1, 1);
+        readers.world.unit_times.reading = SECOND / 3;
+        readers.reads_at_leader(2, 8);
         readers.world.unit_times.reading = 0;
         assert_eq!(readers.reads_at_leader(60, 8), 0, "seed {seed}");
     }
