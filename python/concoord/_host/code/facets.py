@@ -279,6 +279,6 @@ def _bind(attribute: Any, name: str, instance: Any, cls: type) -> Callable[..., 
     return call
 
 
-def _is_data(value: object, data_types: frozenset[type]) -> bool:
+def _is_data(value: object, data_types: frozenset[object]) -> bool:
     # A class with a metaclass of its own may be unhashable.
     return type(type(value)) is type and type(value) in data_types
