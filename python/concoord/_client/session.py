@@ -97,8 +97,8 @@ class Session:
                 `timeout` or `lazy`, the session also tries to connect for this long. Otherwise the
                 session gives up once all addresses have refused it for five seconds.
             reads: With `"followers"`, the replicas other than the leader run the read-only methods
-                of your classes. These reads still see all earlier changes, and a slow method does not
-                delay writes. An idle leader may help with methods that have always been quick.
+                of your classes. These reads still see all earlier changes, and a slow method does
+                not delay writes. An idle leader may help with methods that have always been quick.
             lazy: Whether to connect at the first call instead of now, so that the program can start
                 during an outage.
 
