@@ -88,7 +88,9 @@ def test_objects_move_from_version_3_to_4_as_in_release_2_3(of_2_3):
 
 
 def test_version_5_has_the_results_of_version_4_in_release_2_3(of_2_3):
-    with Workers(cached_objects=4, versions={4: 5}) as new:
+    # Version 5 gives timers other numbers on purpose: see `host/test_unequal_neighbors.py`.
+    old_numbers = "rules.LATEST = dataclasses.replace(rules.LATEST, isolates_timers=False)\n"
+    with Workers(cached_objects=4, versions={4: 5}, prelude=PLANT_TOOLS + old_numbers) as new:
         assert first_difference(of_2_3, new, range(SEEDS, SEEDS + SEEDS // 10), 4) is None
 
 
