@@ -460,8 +460,7 @@ fn carry_out(
     };
     options.report().result(&result, &text);
     if conversion.is_some() && result.get("upgraded") == Some(&Json::Bool(true)) {
-        conversion::delete_oldest_backups(options.backups.as_deref());
-        voters.note_remaining_hosts();
+        voters.finish_conversion(options.backups.as_deref());
     }
     Ok(())
 }

@@ -184,8 +184,11 @@ impl Voters {
         earlier.any(|it| it.replica == status.replica && it.uptime_ms <= status.uptime_ms)
     }
 
-    /// Names the voters that have run the old code, after a conversion.
-    pub(super) fn note_remaining_hosts(&self) {
+    /// Deletes the oldest backups in that folder, and names the voters that have run the old code. Call it
+    /// only after a conversion, so that failed attempts displace no backup.
+    pub(super) fn finish_conversion(&self, backups: Option<&Path>) {
+        let folder = backups.unwrap_or_else(|| Path::new(BACKUP_FOLDER));
+        KeptCopies::before_conversions_in(folder).delete_oldest();
         let addresses =
             Vec::from_iter(self.serving.iter().map(|it| it.replica.address.to_string()));
         if !addresses.is_empty() {
@@ -221,10 +224,4 @@ impl Voters {
         report.backup(&file);
         Ok(())
     }
-}
-
-/// Deletes all but the last backups. Call it only after a conversion, so that failed attempts displace none.
-pub(super) fn delete_oldest_backups(folder: Option<&Path>) {
-    let folder = folder.unwrap_or_else(|| Path::new(BACKUP_FOLDER));
-    KeptCopies::before_conversions_in(folder).delete_oldest();
 }
