@@ -156,12 +156,15 @@ def notify(jobs, send, record):
     return deploy(jobs, task, strict_steps=True).start()
 
 
-def test_strict_task_survives_one_passing_error(is_old):
+@pytest.mark.parametrize("release", ["2.0", "2.1", "2.2", ""])
+def test_strict_task_survives_one_passing_error(monkeypatch, release):
+    monkeypatch.setenv(VARIABLE, release)
     jobs = Jobs("127.0.0.1:1")
     record = Mock(return_value=None)
     with LocalJobs(jobs):
         handle = notify(jobs, flaky(ConnectionError()), record)
-        if is_old:
+        # With the older values, release 2.3 already makes the failure final.
+        if release == "2.2":
             assert handle.result() == "paid"
             assert "'send' will run again" in str(jobs.show(handle.id)["warnings"])
         else:

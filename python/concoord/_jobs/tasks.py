@@ -136,7 +136,9 @@ class BaseTask:
         if self.strict_steps and self._jobs._strict_steps:  # noqa: SLF001 - of this module
             strictness = Strictness.STRICT_QUEUE
         elif self.strict_steps:
-            strictness = Strictness.V2_2 if follows_2_2() else Strictness.STRICT_TASK
+            # Release 2.3 keeps a task strict with CONCOORD_COMPAT=2.1, so only this value counts.
+            is_2_2 = Compat.from_env() is Compat.V2_2
+            strictness = Strictness.V2_2 if is_2_2 else Strictness.STRICT_TASK
         elif Compat.from_env().includes(Compat.V2_1):
             strictness = Strictness.V2_1
         else:
