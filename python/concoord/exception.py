@@ -8,6 +8,9 @@ If your own method raises an exception, the caller gets an exception of the same
 that the class is built in or the caller has imported it. Otherwise the caller gets a `RemoteError`
 that also derives from the nearest built-in class. So `except ValueError` catches each exception
 whose class derives from `ValueError`.
+
+Most examples cause their exception. Some errors need a failure or a special setup of the cluster.
+The example of such an error shows a handler around a call that succeeds.
 """
 
 from __future__ import annotations
@@ -66,6 +69,13 @@ __all__ = [
 class ConcoordError(Exception):
     """The base class of all errors between a proxy and its object.
 
+    >>> from concoord.exception import ConcoordError
+    >>> try:
+    ...     db.get(Order, 99).cents
+    ... except ConcoordError as error:
+    ...     print("the call has failed with", type(error).__name__)
+    the call has failed with NoSuchObjectError
+
     Effect: The subclass tells whether the call has run.
 
     Remedy: Catch a subclass where you can handle its cause. Catch this class to report any failure
@@ -75,6 +85,14 @@ class ConcoordError(Exception):
 
 class ConcoordWarning(UserWarning):
     """A call has run, but probably not as you intended, for example with a key of the wrong type.
+
+    >>> import warnings
+    >>> from concoord.exception import ConcoordWarning
+    >>> with warnings.catch_warnings():
+    ...     warnings.simplefilter("error", ConcoordWarning)
+    ...     db.count(Order.by_customer, "bob", "500")  # the cents are stored as int
+    Traceback (most recent call last):
+    concoord.exception.ConcoordWarning: ...
 
     Effect: The call has run.
 
@@ -86,6 +104,19 @@ class ConcoordWarning(UserWarning):
 
 class PartlyRunError(Exception):
     """A second base class of an error that has occurred after the method had begun.
+
+    >>> import itertools
+    >>> from concoord.exception import PartlyRunError
+    >>> class Printer:  # not atomic
+    ...     def blank_pages(self):
+    ...         self.was_used = True
+    ...         return itertools.repeat(" " * 100_000)  # too large for a reply
+    >>> printer = LocalObjects(Printer).get(Printer)
+    >>> try:
+    ...     printer.blank_pages()
+    ... except PartlyRunError:
+    ...     print("the call has failed, but was_used is", printer.was_used)
+    the call has failed, but was_used is True
 
     The error keeps its own class and its message. For example, a method that is not atomic has met
     the error halfway, or the result of a method can't be sent.
@@ -114,6 +145,10 @@ class BootstrapError(ConcoordError, ValueError):
 class FolderError(ConcoordError):
     """`concoord.open` can't use the folder, or can't install your classes in it.
 
+    >>> concoord.open("./shop.py", shop)  # a file instead of a folder
+    Traceback (most recent call last):
+    concoord.exception.FolderError: ...
+
     Calls raise this error, too, if their folder was deleted or replaced while it was open.
 
     Effect: A refused upgrade leaves the folder unchanged.
@@ -125,6 +160,14 @@ class FolderError(ConcoordError):
 class UnreachableError(ConcoordError, ConnectionError):
     """No replica could be reached.
 
+    >>> from concoord.testing import Cluster
+    >>> with Cluster(1, shop) as cluster:
+    ...     cluster.replicas[0].kill()
+    ...     with concoord.open(cluster.address, timeout=0.5) as db:
+    ...         db.get(Account, "alice").deposit(50)
+    Traceback (most recent call last):
+    concoord.exception.UnreachableError: ...
+
     Effect: The call has not run.
 
     Remedy: Repeat the call later. If the error persists, check the addresses, and run
@@ -134,6 +177,15 @@ class UnreachableError(ConcoordError, ConnectionError):
 
 class CallTimeoutError(ConcoordError, TimeoutError):
     """No reply arrived within the timeout of the session.
+
+    >>> from concoord.exception import CallTimeoutError
+    >>> order = db.get(Order, 4)
+    >>> try:
+    ...     created = concoord.create(order, "eve", cents=700)
+    ... except CallTimeoutError:
+    ...     created = concoord.create(order, "eve", cents=700)  # safe to repeat
+    >>> order.cents
+    700
 
     Effect: Unknown. The call may have run or not.
 
@@ -145,6 +197,16 @@ class CallTimeoutError(ConcoordError, TimeoutError):
 class OverloadedError(CallTimeoutError):
     """The cluster had too many other calls to run this call within its timeout.
 
+    >>> import time
+    >>> from concoord.exception import OverloadedError
+    >>> alice = db.get(Account, "alice")
+    >>> try:
+    ...     alice.deposit(50)
+    ... except OverloadedError:
+    ...     time.sleep(5)
+    ...     alice.deposit(50)  # the first deposit has not run
+    50
+
     Effect: The call has not run, and never will.
 
     Remedy: Repeat the call after a pause. `concoord top` shows which methods take the time.
@@ -153,6 +215,14 @@ class OverloadedError(CallTimeoutError):
 
 class SessionExpiredError(ConcoordError, ConnectionError):
     """The cluster has ended the session, because it did not hear from the program for too long.
+
+    >>> from concoord.exception import SessionExpiredError
+    >>> alice = db.get(Account, "alice")
+    >>> try:
+    ...     alice.deposit(50)
+    ... except SessionExpiredError:
+    ...     print("the deposit may have run, and the balance is", alice.balance)
+    50
 
     Effect: Unknown. The call may have run or not. The locks of the session are released.
 
@@ -164,6 +234,14 @@ class SessionExpiredError(ConcoordError, ConnectionError):
 class RefusedError(ConcoordError):
     """The cluster has refused the call, for example because the object has another class.
 
+    >>> from concoord.exception import RefusedError
+    >>> from concoord.proxy import Map
+    >>> try:
+    ...     db.get(Map, "videos").put("intro", bytes(20_000_000))
+    ... except RefusedError as error:
+    ...     print("refused with", type(error).__name__)
+    refused with TooLargeError
+
     Effect: None, unless the error is also a `PartlyRunError`.
 
     Remedy: Correct what the message names. The subclasses stand for the usual reasons.
@@ -172,6 +250,13 @@ class RefusedError(ConcoordError):
 
 class AccessDeniedError(RefusedError):
     """The program has no valid key or token, or its token does not allow the call.
+
+    >>> from concoord.exception import AccessDeniedError
+    >>> try:
+    ...     db.get(Account, "alice").deposit(50)
+    ... except AccessDeniedError:
+    ...     print("the token of this program does not allow deposits")
+    50
 
     Effect: The call has not run.
 
@@ -183,6 +268,16 @@ class AccessDeniedError(RefusedError):
 class NoSuchMethodError(RefusedError, AttributeError):
     """The object has no public method of that name.
 
+    >>> class Account:  # a newer version of the class, which the cluster does not have yet
+    ...     __module__ = "shop"
+    ...
+    ...     def freeze(self):
+    ...         self.is_frozen = True
+    >>> with concoord.proxy_for(Account)("127.0.0.1:14000", name="alice") as alice:
+    ...     alice.freeze()
+    Traceback (most recent call last):
+    concoord.exception.NoSuchMethodError: ...
+
     Effect: The call has not run.
 
     Remedy: Check the name. If you have just added the method, install the new code with
@@ -192,6 +287,14 @@ class NoSuchMethodError(RefusedError, AttributeError):
 
 class FenceError(RefusedError):
     """A call through `concoord.guarded_by` came after its lock was released or lost.
+
+    >>> from concoord.proxy import Lock
+    >>> lock = db.get(Lock, "payroll")
+    >>> with lock:
+    ...     alice = concoord.guarded_by(db.get(Account, "alice"), lock)
+    >>> alice.deposit(50)  # the lock is already released
+    Traceback (most recent call last):
+    concoord.exception.FenceError: ...
 
     The refusal protects the data of the present holder from the delayed calls of an earlier holder.
 
@@ -204,6 +307,13 @@ class FenceError(RefusedError):
 
 class QuotaError(RefusedError):
     """The cluster holds more data than a quota allows, and the call might add data.
+
+    >>> from concoord.exception import QuotaError
+    >>> try:
+    ...     db.get(Account, "alice").deposit(50)
+    ... except QuotaError:
+    ...     print("the cluster is full, so the deposit has not run")
+    50
 
     Effect: The call has not run.
 
@@ -243,6 +353,16 @@ class TransactionError(ConcoordError, RuntimeError):
 
 class LockLost(ConcoordError):  # noqa: N818 - an event rather than an error
     """The caller no longer holds its lock. Another caller may hold the lock already.
+
+    >>> from concoord.exception import LockLost
+    >>> from concoord.proxy import Lock
+    >>> lock = db.get(Lock, "backup")
+    >>> try:
+    ...     with lock, concoord.open("./data", shop) as other:
+    ...         _ = concoord.remove(other.get(Lock, "backup"))
+    ... except LockLost as error:
+    ...     print(error.reason, error.is_own)
+    released False
 
     The attribute `reason` is one of these strings:
 
@@ -288,8 +408,15 @@ class LimitError(ConcoordError, ValueError):
 class RateLimitedError(ConcoordError):
     """A `RateLimiter` can't grant the request within its timeout.
 
+    >>> from concoord.proxy import RateLimiter
+    >>> exports = db.get(RateLimiter, "exports", rate=1, per="1d")
+    >>> granted = exports.acquire("ada")
+    >>> exports.acquire("ada", timeout=0)
+    Traceback (most recent call last):
+    concoord.exception.RateLimitedError: ...
+
     The attribute `retry_after` has the seconds after which the limiter would grant the request,
-    unless other requests come first. `RateLimiter.acquire` has an example.
+    unless other requests come first.
 
     Effect: The request has used no units.
 
@@ -318,6 +445,14 @@ class NoSuchJobError(ConcoordError, LookupError):
 
 class JobFailedError(ConcoordError):
     """You have asked for the result of a dead job. The message contains the job's last error.
+
+    >>> @jobs.task(max_attempts=1)
+    ... def average(job, prices):
+    ...     return sum(prices) / len(prices)
+    >>> with LocalJobs(jobs):
+    ...     average.start([]).result()
+    Traceback (most recent call last):
+    concoord.exception.JobFailedError: ...ZeroDivisionError...
 
     Effect: The job has ended. The steps that it has completed stay in effect.
 
@@ -363,6 +498,21 @@ class FatalJobError(ConcoordError):
 class JobInterrupted(BaseException):
     """Ends the run of a task whose job sleeps or waits, or has left this worker.
 
+    >>> from concoord.exception import JobInterrupted
+    >>> @jobs.task
+    ... def remind(job):
+    ...     try:
+    ...         job.sleep("grace period", days=3)
+    ...     except JobInterrupted:
+    ...         print("the job leaves the worker")
+    ...         raise
+    >>> with LocalJobs(jobs) as local:
+    ...     handle = remind.start()
+    ...     local.run()
+    ...     handle.status()
+    the job leaves the worker
+    'sleeping'
+
     Effect: The job keeps its stored steps. Unless the job has ended, a worker continues it later.
 
     Remedy: Let this exception pass. `except Exception` does not catch it. If you catch
@@ -373,6 +523,13 @@ class JobInterrupted(BaseException):
 class CallCancelledError(RefusedError):
     """The program has cancelled the call.
 
+    >>> from concoord.exception import CallCancelledError
+    >>> try:
+    ...     db.get(Account, "alice").deposit(50)
+    ... except CallCancelledError:
+    ...     print("the deposit was cancelled, and has not run")
+    50
+
     Effect: The call has not run, or it no longer waits.
 
     Remedy: Repeat the call if you still need it.
@@ -381,6 +538,13 @@ class CallCancelledError(RefusedError):
 
 class NoHistoryError(RefusedError):
     """The replica keeps no history: it runs with `--history 0`, or the cluster has release 2.0.
+
+    >>> from concoord.testing import Cluster
+    >>> with Cluster(1, options=["--history", "0"]) as cluster:
+    ...     with concoord.open(cluster.address) as db:
+    ...         list(db.history())
+    Traceback (most recent call last):
+    concoord.exception.NoHistoryError: ...
 
     Effect: None. Reading the history changes nothing.
 
@@ -392,6 +556,19 @@ class NoHistoryError(RefusedError):
 class HistoryLostError(ConcoordError, LookupError):
     """A loop over the history has reached a gap: the replica lacks some of the records.
 
+    >>> from concoord.exception import HistoryLostError
+    >>> db.get(Account, "alice").deposit(50)
+    50
+    >>> records = db.history(Account, "alice", limit=1)
+    >>> while True:
+    ...     try:
+    ...         for record in records:
+    ...             print(record.method, record.args)
+    ...         break
+    ...     except HistoryLostError:
+    ...         print("some records are missing here")
+    deposit (50,)
+
     Effect: None. The loop will not get the missing records.
 
     Remedy: Continue the same loop to read the records after the gap. To keep more records, give the
@@ -401,6 +578,16 @@ class HistoryLostError(ConcoordError, LookupError):
 
 class WatchLostError(ConcoordError, LookupError):
     """A watch from `Proxy.watch` has missed changes, for example because it has fallen behind.
+
+    >>> from concoord.proxy import Map
+    >>> prices = db.get(Map, "prices")
+    >>> prices.put("tea", 300)
+    >>> changes = prices.watch()
+    >>> concoord.remove(prices)
+    True
+    >>> next(changes)
+    Traceback (most recent call last):
+    concoord.exception.WatchLostError: ...
 
     Effect: The watch has ended.
 
@@ -412,6 +599,12 @@ class WatchLostError(ConcoordError, LookupError):
 class EventsLostError(ConcoordError, LookupError):
     """The cluster no longer has all events after the reader's position, or never had that position.
 
+    >>> alice = db.get(Account, "alice")
+    >>> saved_position = 10**15  # this cluster has never had that position
+    >>> concoord.events(alice, after=saved_position).next(timeout=60)
+    Traceback (most recent call last):
+    concoord.exception.EventsLostError: ...
+
     Effect: None. The reader can't get the missing events.
 
     Remedy: Start a reader without a position, and then read the object again. To keep more events,
@@ -422,6 +615,11 @@ class EventsLostError(ConcoordError, LookupError):
 class KeyspaceError(ConcoordError, ValueError):
     """A `Keyspace`, the object behind etcd's API, has refused a call.
 
+    >>> from concoord.proxy import Keyspace
+    >>> db.get(Keyspace, "settings").put("color", "red", lease=7)
+    Traceback (most recent call last):
+    concoord.exception.KeyspaceError: ...lease not found...
+
     Effect: The keyspace has not changed.
 
     Remedy: Correct what the message names.
@@ -431,6 +629,15 @@ class KeyspaceError(ConcoordError, ValueError):
 class CompactedError(KeyspaceError):
     """A `Keyspace` no longer has the revision that the call asks for.
 
+    >>> from concoord.proxy import Keyspace
+    >>> settings = db.get(Keyspace, "settings")
+    >>> old_revision = settings.put("color", "red")["revision"]
+    >>> new_revision = settings.put("color", "blue")["revision"]
+    >>> _ = settings.compact(new_revision)
+    >>> settings.get("color", old_revision)
+    Traceback (most recent call last):
+    concoord.exception.CompactedError: ...
+
     Effect: The keyspace has not changed.
 
     Remedy: Read the present keys, and continue from their revision.
@@ -439,6 +646,13 @@ class CompactedError(KeyspaceError):
 
 class ObjectCrashedError(RefusedError):
     """The cluster has skipped the call, because it crashed Python or never ended, or is blocked.
+
+    >>> from concoord.exception import ObjectCrashedError
+    >>> try:
+    ...     db.get(Account, "alice").deposit(50)
+    ... except ObjectCrashedError:
+    ...     print("deposits are out of order, see: concoord calls list")
+    50
 
     A method that calls a blocked method gets this error, too. So does each call of an object that
     can't be loaded.
@@ -481,6 +695,20 @@ class DuplicateError(ConcoordError, ValueError):
 class BrokenReferenceError(ConcoordError, ValueError):
     """The call would leave an object that refers to a missing object.
 
+    >>> from concoord.exception import BrokenReferenceError
+    >>> @concoord.atomic
+    ... class Card:
+    ...     by_account = concoord.Index("account", references=Account)
+    ...
+    ...     def __init__(self, account):
+    ...         self.account = account
+    >>> db = LocalObjects(Card, Account)
+    >>> try:
+    ...     db.get(Card, "4242", account="nobody")
+    ... except BrokenReferenceError as error:
+    ...     print(error.index)
+    by_account
+
     The call has named a parent that does not exist in an `Index` with `references`, or has removed
     a parent that still has children.
 
@@ -514,6 +742,18 @@ class NoSuchObjectError(ConcoordError, LookupError):
 class ObjectRemovedError(ConcoordError, LookupError):
     """The object was removed while the call waited at it, for example for a lock.
 
+    >>> import time
+    >>> from concurrent.futures import ThreadPoolExecutor
+    >>> from concoord.proxy import Queue
+    >>> parcels = db.get(Queue, "parcels")
+    >>> with ThreadPoolExecutor() as pool:
+    ...     waiting = pool.submit(parcels.get)  # creates the queue, and waits for an item
+    ...     while not concoord.remove(parcels):
+    ...         time.sleep(0.01)
+    >>> waiting.result()
+    Traceback (most recent call last):
+    concoord.exception.ObjectRemovedError: ...
+
     Effect: The call no longer waits, and has not got what it waited for.
 
     Remedy: Give up, or repeat the call. The repeated call uses a new object of the same name.
@@ -522,6 +762,11 @@ class ObjectRemovedError(ConcoordError, LookupError):
 
 class TooLargeError(RefusedError, ValueError):
     """The arguments of the call are too large, or a transaction or a search exceeds a limit.
+
+    >>> from concoord.proxy import Map
+    >>> db.get(Map, "videos").put("intro", bytes(20_000_000))
+    Traceback (most recent call last):
+    concoord.exception.TooLargeError: ...
 
     An atomic method also raises this error if its result takes more than 4 MiB.
 
@@ -534,6 +779,14 @@ class TooLargeError(RefusedError, ValueError):
 
 class ResultTooLargeError(ConcoordError, ValueError, PartlyRunError):
     """The result of the call is too large for a reply.
+
+    >>> import itertools
+    >>> class Printer:
+    ...     def blank_pages(self):
+    ...         return itertools.repeat(" " * 100_000)  # never ends
+    >>> LocalObjects(Printer).get(Printer).blank_pages()
+    Traceback (most recent call last):
+    concoord.exception.ResultTooLargeError: ...
 
     Effect: The call has run, and the changes of a method that is not atomic stay. An atomic method
     is undone. It raises `TooLargeError` instead, unless its result is an iterator.
@@ -561,6 +814,19 @@ class ClosedError(ConcoordError, ValueError):
 class NonDeterministicError(ConcoordError, RuntimeError):
     """A method has tried something that would have another result on each replica.
 
+    >>> from pathlib import Path
+    >>> from concoord.testing import Cluster
+    >>> _ = Path("./receipts.py").write_text('''
+    ... class Receipt:
+    ...     def save(self):
+    ...         open("./receipt.txt", "w")
+    ... ''')
+    >>> with Cluster(1, "receipts.Receipt") as cluster:
+    ...     with concoord.connect(cluster.address) as receipt:
+    ...         receipt.save()
+    Traceback (most recent call last):
+    concoord.exception.NonDeterministicError: ...
+
     Examples are writing a file, opening a socket, and starting a process or a thread.
 
     Effect: The method has run up to that point. An atomic method is undone, and the changes of any
@@ -574,9 +840,30 @@ class NonDeterministicError(ConcoordError, RuntimeError):
 class BlockingReturn(Exception):  # noqa: N818 - the name of the first ConCoord
     """Raise this exception in a method to make its caller wait.
 
-    `concoord.wake` has an example. The call waits until another call wakes it, with `concoord.wake`
-    or `UnblockingReturn`. The call then returns `returnvalue`, unless the other call passes another
-    value.
+    >>> from concoord.exception import BlockingReturn
+    >>> class Gate:
+    ...     def __init__(self):
+    ...         self.is_open = False
+    ...         self.waiting = []
+    ...
+    ...     def enter(self, _concoord_command):
+    ...         if not self.is_open:
+    ...             self.waiting.append(_concoord_command)
+    ...             raise BlockingReturn("welcome, after a wait")
+    ...         return "welcome"
+    ...
+    ...     def open(self):
+    ...         self.is_open = True
+    ...         while self.waiting:
+    ...             concoord.wake(self.waiting.pop())
+    >>> gate = LocalObjects(Gate).get(Gate)
+    >>> gate.open()
+    >>> gate.enter()
+    'welcome'
+
+    The call waits until another call wakes it, with `concoord.wake` or `UnblockingReturn`. The call
+    then returns `returnvalue`, unless the other call passes another value. `LocalObjects` can't
+    make a call wait, so test the wait itself with a `Cluster`.
 
     Effect: The changes of the method stay, even if the method is atomic. The object serves other
     calls during the wait.
@@ -590,6 +877,22 @@ class BlockingReturn(Exception):  # noqa: N818 - the name of the first ConCoord
 
 class UnblockingReturn(Exception):  # noqa: N818 - as above
     """Raise this exception in a method to return `returnvalue` and to wake waiting calls.
+
+    >>> from concoord.exception import BlockingReturn, UnblockingReturn
+    >>> class Gate:
+    ...     def __init__(self):
+    ...         self.waiting = []
+    ...
+    ...     def wait(self, _concoord_command):
+    ...         self.waiting.append(_concoord_command)
+    ...         raise BlockingReturn
+    ...
+    ...     def open(self):
+    ...         woken = dict.fromkeys(self.waiting, "come in")
+    ...         self.waiting = []
+    ...         raise UnblockingReturn(f"{len(woken)} callers woken", woken)
+    >>> LocalObjects(Gate).get(Gate).open()
+    '0 callers woken'
 
     `concoord.wake` wakes a call without ending the method.
 
@@ -611,6 +914,23 @@ class UnblockingReturn(Exception):  # noqa: N818 - as above
 
 class RemoteError(ConcoordError):
     """A method has raised an exception whose class this program has not imported.
+
+    >>> from pathlib import Path
+    >>> from concoord.exception import RemoteError
+    >>> from concoord.testing import Cluster
+    >>> _ = Path("./cinema.py").write_text('''
+    ... class SoldOutError(ValueError):
+    ...     pass
+    ... class Show:
+    ...     def book(self):
+    ...         raise SoldOutError("no seat is free")
+    ... ''')
+    >>> with Cluster(1, "cinema.Show") as cluster, concoord.connect(cluster.address) as show:
+    ...     try:
+    ...         show.book()
+    ...     except RemoteError as error:
+    ...         print(error, isinstance(error, ValueError))
+    cinema.SoldOutError: no seat is free True
 
     The error has the `args` and the attributes of the original exception, and derives from the same
     built-in classes. `str()` returns the name of the original class and the message.

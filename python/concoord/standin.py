@@ -40,6 +40,16 @@ class Origin(NamedTuple):
 class Record:
     """A stand-in for an instance of a dataclass or a member of an enum.
 
+    >>> import dataclasses
+    >>> @dataclasses.dataclass
+    ... class Seat:
+    ...     row: int
+    >>> data = concoord.encode(Seat(row=7))
+    >>> del Seat  # as in a program that lacks the class
+    >>> seat = concoord.decode(data)
+    >>> type(seat), seat.row
+    (<class 'concoord.standin.Record'>, 7)
+
     A member of an enum has the attributes `name` and `value`.
     """
 
@@ -104,7 +114,18 @@ def _fields_of(record: Record) -> dict[str, Any]:
 
 
 class Row(tuple[Any, ...]):
-    """A stand-in for a named tuple."""
+    """A stand-in for a named tuple.
+
+    >>> from typing import NamedTuple
+    >>> class Point(NamedTuple):
+    ...     x: int
+    ...     y: int
+    >>> data = concoord.encode(Point(x=3, y=4))
+    >>> del Point  # as in a program that lacks the class
+    >>> point = concoord.decode(data)
+    >>> type(point), point.x, point[1]
+    (<class 'concoord.standin.Row'>, 3, 4)
+    """
 
     __concoord_origin__: Origin
     _fields: tuple[str, ...]
@@ -155,6 +176,14 @@ def _no_attribute(stand_in: Record | Row, name: str) -> AttributeError:
 @dataclasses.dataclass(frozen=True)
 class Unreadable:
     """A stand-in for a value that Python refuses, such as the 32nd of a month or a set of lists.
+
+    >>> from concoord.proxy import Map
+    >>> from concoord.standin import Unreadable
+    >>> deadlines = db.get(Map, "deadlines")
+    >>> date_in_cbor = bytes.fromhex("d903ec6a") + b"2027-01-32"
+    >>> deadlines.put("tax", Unreadable("date", "", date_in_cbor))  # as another client might
+    >>> deadlines.get("tax")
+    Unreadable(kind='date', reason='...')
 
     A client in another language may have stored it. As an argument, the stand-in is that value
     again, so `map.remove(key)` works with it.

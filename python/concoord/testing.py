@@ -352,7 +352,11 @@ class Cluster:
     def partition(self, *groups: Iterable[int]) -> None:
         """Drop all packets between groups of replicas, until `Cluster.heal`.
 
-        >>> cluster.partition([0], [1, 2])  # doctest: +SKIP
+        >>> from concoord.testing import Cluster
+        >>> with Cluster(3, shop) as cluster, concoord.open(cluster.address) as db:
+        ...     cluster.partition([0], [1, 2])
+        ...     db.get(Account, "alice").deposit(50)  # replicas 1 and 2 are a majority
+        50
 
         A replica that is in no group reaches all other replicas. Clients reach every replica. A new
         partition replaces an earlier partition.
@@ -374,7 +378,12 @@ class Cluster:
     def heal(self) -> None:
         """End the partition, if there is one.
 
-        >>> cluster.heal()  # doctest: +SKIP
+        >>> from concoord.testing import Cluster
+        >>> with Cluster(3, shop) as cluster, concoord.open(cluster.address) as db:
+        ...     cluster.partition([0], [1], [2])  # no group is a majority
+        ...     cluster.heal()
+        ...     db.get(Account, "alice").deposit(50)
+        50
         """
         if self._nft_table:
             _nft(f"delete table ip {self._nft_table}")

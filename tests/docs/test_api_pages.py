@@ -15,6 +15,7 @@ from typing import NamedTuple
 import pytest
 from support import api_entries, api_examples
 from support.api_markdown import Writer, anchor
+from support.needs import require
 from support.paths import ROOT
 
 import concoord
@@ -30,6 +31,9 @@ pytestmark = pytest.mark.pages
 FOLDER = ROOT / "docs/reference/api"
 UPDATE = "UPDATE_GOLDENFILES=1 pytest tests/docs/test_api_pages.py"
 NOTE = f"<!-- Generated. Edit the docstrings, and run: {UPDATE} -->"
+
+PARTITIONING = "Cluster.partition", "Cluster.heal"
+"""The examples of these entries change the packet filter, which needs root."""
 
 SHOP = """\
 import concoord
@@ -288,11 +292,10 @@ def code_of(doc):
 def test_each_entry_has_an_example():
     """A member may share the example of its class, or that of its blocking twin."""
     missing = []
-    for entry in (it for file in PAGES.keys() - {"exception.md"} for it in entries()[file]):
-        # Only a value from another program can be a stand-in.
-        if not code_of(entry.doc) and not entry.title.startswith("standin."):
+    for entry in (it for file in PAGES for it in entries()[file]):
+        if not code_of(entry.doc):
             missing.append(entry.title)
-        if not entry.title.startswith(("aio.", "AsyncJob", "standin.")):
+        if not entry.title.startswith(("aio.", "AsyncJob")):
             for member in entry.members:
                 name = member.title.rpartition(".")[2]
                 if not code_of(member.doc) and not re.search(rf"\.{name}\b", code_of(entry.doc)):
@@ -312,12 +315,31 @@ def test_help_of_the_package_begins_with_open():
     assert "concoord - `concoord.open` " in text.partition("DESCRIPTION")[0]
 
 
-@pytest.mark.cluster
-def test_examples_print_what_they_show(tmp_path):
+def docstrings_with_examples():
     docs = {entry.title: entry.doc for file in PAGES for entry in with_members(file)}
     docs |= {file: page.introduction for file, page in PAGES.items()}
     docs["concoord"] = concoord.__doc__
-    docs = {title: doc for title, doc in docs.items() if code_of(doc)}
+    return {title: doc for title, doc in docs.items() if code_of(doc)}
+
+
+def test_no_example_is_skipped():
+    assert [title for title, doc in docstrings_with_examples().items() if "+SKIP" in doc] == []
+
+
+@pytest.mark.cluster
+def test_examples_print_what_they_show(tmp_path):
+    docs = docstrings_with_examples()
+    run_examples({title: docs[title] for title in docs if title not in PARTITIONING}, tmp_path)
+
+
+@pytest.mark.cluster
+def test_examples_with_a_partition_print_what_they_show(tmp_path):
+    require("root", "nft")
+    docs = docstrings_with_examples()
+    run_examples({title: docs[title] for title in PARTITIONING}, tmp_path)
+
+
+def run_examples(docs, tmp_path):
     examples = {"opening": OPENING, "data": DATA, "docstrings": docs}
     (tmp_path / "examples.json").write_text(json.dumps(examples))
     (tmp_path / "shop.py").write_text(SHOP)

@@ -53,8 +53,7 @@ class Writer:
         for block in doc.split("\n\n"):
             head, _, rest = block.partition("\n")
             if block.startswith(">>>"):
-                code = block.replace("  # doctest: +SKIP", "")
-                blocks.append(f"```pycon\n{code}\n```")
+                blocks.append(f"```pycon\n{block}\n```")
             elif head in LISTS:
                 items = re.split(r"\n(?=\S)", textwrap.dedent(rest))
                 items = [re.sub(r"^(\S+):", r"`\1`:", it) for it in items]

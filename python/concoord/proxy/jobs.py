@@ -363,7 +363,14 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
     def run_forever(self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS) -> None:
         """Make this process a worker, which runs jobs until SIGTERM or Ctrl-C.
 
-        >>> jobs.run_forever(concurrency=20)  # doctest: +SKIP
+        >>> import os, signal
+        >>> @jobs.task
+        ... def greet(job, customer):
+        ...     print("hello,", customer)
+        ...     os.kill(os.getpid(), signal.SIGTERM)  # only to end this example
+        >>> _ = greet.start("bob")
+        >>> jobs.run_forever(concurrency=20)
+        hello, bob
 
         After the signal, the worker begins no further step, and hands its jobs back to the queue.
         Outside of the main thread, the worker runs until the proxy is closed. Failures and the loss

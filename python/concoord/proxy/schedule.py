@@ -167,8 +167,13 @@ class Schedule(BaseSchedule[None], Proxy):
         """Call a function for each due time that this thread gets, until the proxy is closed.
 
         >>> from concoord.proxy import Schedule
-        >>> report = db.get(Schedule, "report", cron="0 3 * * *")
-        >>> report.run_forever(lambda run: print("report for", run.due))  # doctest: +SKIP
+        >>> report = db.get(Schedule, "report", every="1s")
+        >>> def send_report(run):
+        ...     print("sending the report, attempt", run.attempt)
+        ...     run.complete()  # this line and the next one only end the example
+        ...     report.close()
+        >>> report.run_forever(send_report)
+        sending the report, attempt 1
 
         Failures, refusals by a quota or for an invalid token, and the loss of contact with the
         cluster go to the logger `concoord.schedule`.
