@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import datetime
 import subprocess
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import pytest
@@ -72,6 +74,24 @@ def test_stored_failure_is_forgotten_as_the_table_says(raised: str, *, runs_agai
         assert handle.retry()
         local.run()
     assert len(calls) == 1 + runs_again
+
+
+@pytest.mark.parametrize(("day", "state"), [(2, "done"), (3, "sleeping")])
+def test_delivery_waits_on_a_sunday(day: int, state: str, capsys: pytest.CaptureFixture) -> None:
+    examples = blocks("docs/reference/objects/jobs.md", "python")
+    (example,) = (it for it in examples if "def deliver(" in it)
+    jobs = Jobs("127.0.0.1:14000")
+    # 3 January 2027 is a Sunday.
+    date = SimpleNamespace(today=lambda: datetime.date(2027, 1, day))
+    names = {"jobs": jobs, "datetime": SimpleNamespace(date=date)}
+    exec(example, names)
+    with LocalJobs(jobs) as local:
+        handle = names["deliver"].start()
+        local.run()
+        assert handle.status() == state
+        local.advance(days=1)
+        assert handle.status() == "done"
+    assert capsys.readouterr().out == "delivering\n"
 
 
 def test_check_prints_what_its_page_shows(tmp_path: Path) -> None:

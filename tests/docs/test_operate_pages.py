@@ -6,7 +6,9 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import re
+import shlex
 import socket
 import subprocess
 from datetime import datetime, timezone
@@ -15,8 +17,10 @@ from typing import TYPE_CHECKING
 
 import httpx
 import pytest
+from support.cluster import Cluster
 from support.needs import require
 from support.pages import assert_comments_show, blocks, python, run, run_program
+from support.servers import reserved_port
 from support.waiting import until
 
 from concoord.testing import COUNTER
@@ -28,7 +32,9 @@ pytestmark = [pytest.mark.pages, pytest.mark.cluster, pytest.mark.usefixtures("e
 
 ARCHIVE = "docs/guide/archive.md"
 DATA = "docs/guide/data.md"
+DNS = "docs/guide/dns.md"
 ERASE = "docs/guide/erase.md"
+ETCD = "docs/reference/etcd.md"
 MONITOR = "docs/guide/monitor.md"
 PRODUCTION = "docs/guide/production.md"
 QUOTAS = "docs/guide/quotas.md"
@@ -201,3 +207,100 @@ ann.book(5)
 print(ann.balance)
 """
             assert python("-c", program) == "5\n"
+
+
+def test_history_omits_the_password_of_an_unrecorded_method() -> None:
+    (login,) = (block for block in blocks(DATA, "python") if "unrecorded" in block)
+    Path("login.py").write_text(f"import concoord\n{login}")
+    run_program(
+        "import concoord, login",
+        'concoord.open("./data", login.Login).get(login.Login, "ada").set_password("sesame")',
+    )
+    history = shell("concoord objects history Login -b ./data")
+    assert "set_password" in history
+    assert "sesame" not in history
+
+
+@pytest.mark.parametrize("page", [SECURITY, PRODUCTION])
+def test_key_is_copied_to_the_other_hosts(page: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CONCOORD_KEY_FILE", "./first.keys")
+    script = commands(page, "key add").replace("sudo -u concoord ", "")
+    # A host is a file with keys.
+    shell(re.sub(r"ssh (\S+)", r"CONCOORD_KEY_FILE=./\1.keys", script))
+    shown = [shell(f"concoord key show --key {file}") for file in Path().glob("*.keys")]
+    assert shown == [shell("concoord key show")] * (1 + script.count("ssh "))
+
+
+def test_archive_of_a_single_replica_fills_a_cluster_with_another_key(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def local(words: str) -> str:
+        return commands(ARCHIVE, words).replace("s3://acme-backups/shop", "./archive")
+
+    Path("shop.py").write_text("class Order:\n    def pay(self): self.status = 'paid'\n")
+    monkeypatch.setenv("CONCOORD_KEY_FILE", str(tmp_path / "production.keys"))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "home"))
+    (port,) = free_ports(1)
+    with running(f"{local('concoord replica')} -a 127.0.0.1 -p {port} --archive-interval 0.3"):
+        until(lambda: answers(f"http://127.0.0.1:{port}/readyz"))
+        shell(f"concoord call --class Order --name a17 pay -b 127.0.0.1:{port}")
+        until(lambda: "paid" in shell("concoord export --backup ./archive || true"))
+    assert list(Path("home").iterdir())
+
+    monkeypatch.setenv("CONCOORD_KEY_FILE", str(tmp_path / "key"))
+    with Cluster(tmp_path, "--data-dir=./test") as test:
+        test.start("shop.Order")
+        restore = local("--trust").replace("test.example.com:14000", test.bootstrap)
+        assert "--trust" in shell(f"! {restore.replace(' --trust', '')} 2>&1")
+        shell(restore)
+        assert "paid" in test.ask("export", "Order")
+
+
+def test_history_of_etcd_is_limited_and_the_url_of_a_replica_is_deleted(tmp_path: Path) -> None:
+    def info() -> dict:
+        return json.loads(cluster.ask("call", "--class", "Keyspace", "--name", "etcd", "info"))
+
+    def run_on_cluster(command: str) -> None:
+        cluster.ask(*shlex.split(command.replace("10.0.0.1:14000", cluster.bootstrap))[1:])
+
+    def has_url() -> bool:
+        return f"url {cluster.bootstrap}" in dict(info()["settings"])
+
+    with Cluster(tmp_path, "--data-dir=./replica") as cluster, reserved_port() as port:
+        cluster.start(COUNTER, 1, "--etcd", f"127.0.0.1:{port}")
+        until(has_url)
+        run_on_cluster(commands(ETCD, "limit_history"))
+        assert info()["history_limit"] == 1 << 30
+        cluster.restart("-o", COUNTER)
+        assert has_url()
+        run_on_cluster(commands(ETCD, "configure"))
+        assert not has_url()
+
+
+def test_keys_for_route_53_are_stored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    store_id, store_key, _ = commands(DNS, "route53id").splitlines()
+    shell(f"{store_id}\necho invented | {store_key}")
+    stored = Path("concoord/CONFIG").read_text().splitlines()
+    assert stored == ["AWS_ACCESS_KEY_ID=ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY=invented"]
+
+
+def test_options_for_clouds_and_containers_are_accepted() -> None:
+    """Check the words that other tests must replace, and the replica that would need Route 53.
+
+    The parser checks the options and their values before it reaches a final `--help`.
+    """
+    pages = ARCHIVE, DNS, "docs/guide/compose.md", "docs/guide/kubernetes.md"
+    text = "".join(block for page in pages for block in blocks(page, "console"))
+    found = re.findall(
+        r"(?:concoord|--rm replica1) ((?:replica|(?:snapshot )?restore) .*)",
+        text.replace("\\\n", ""),
+    )
+    lines = [line for line in found if re.search("s3://|--at 1h| -r$", line)]
+    assert len(lines) >= 7
+    for line in lines:
+        assert "Usage:" in subprocess.check_output(
+            ["concoord", *shlex.split(line), "--help"], text=True
+        )
+    shell("! concoord restore ./archive --at never --help")
+    shell("! concoord replica --no-such-option --help")

@@ -2,11 +2,12 @@
 
 An example whose first line is a comment such as `# shop.py` is a file. The other examples of a page
 are one program. If a page shows a second version of a file, a second program begins there.
-`tests/sql/test_sql_origins.py` runs the examples of `sql.md`.
+`tests/sql/test_sql_origins.py` runs the first examples of `sql.md`.
 """
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import subprocess
@@ -15,12 +16,36 @@ from typing import TYPE_CHECKING
 
 import pytest
 from support.dev import CONCOORD
-from support.pages import blocks, python, run
+from support.pages import blocks, python, run, run_program
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 pytestmark = [pytest.mark.pages, pytest.mark.cluster, pytest.mark.usefixtures("empty_folder")]
+
+BLOG = """
+import concoord
+
+@concoord.atomic
+class Blog:
+    def add(self, post: Post):
+        return post.tags
+
+    def add_checked(self, post: Checked):
+        return post.tags
+"""
+
+POSTING = """
+import concoord, pydantic
+from blog import Blog, Checked, Post
+
+blog = concoord.open("./data", Blog).get(Blog)
+print(blog.add(Post(tags="tea,jam")))
+try:
+    blog.add_checked(Checked(tags="tea,jam"))
+except pydantic.ValidationError:
+    print("refused")
+"""
 
 
 def programs(page: str) -> Iterator[str]:
@@ -79,3 +104,48 @@ def test_examples_of_proxies_use_the_proxy_that_their_page_generates() -> None:
     (command,) = blocks("docs/reference/proxies.md", "console")
     subprocess.run([*CONCOORD, *command.split()[2:]], check=True)
     assert_output_is_in_comments(program, run([program], "bank.Account", Path("example.py")))
+
+
+def example_with(page: str, words: str) -> str:
+    (example,) = (it for it in blocks(f"docs/reference/{page}.md", "python") if words in it)
+    return example
+
+
+def test_search_finds_the_value_that_spoils_a_column_of_sql() -> None:
+    billing, program = blocks("docs/reference/sql.md", "python")
+    Path("billing.py").write_text(billing)
+    filling = program.partition("query =")[0]
+    mistake = 'db.get(Invoice, 3).issue(date(2027, 1, 9), Bill("bob", "7.50"))'
+    (search,) = blocks("docs/reference/sql.md", "py")
+    assert run_program(filling, mistake, search) == "['3']\n"
+
+
+def test_validator_may_change_a_type_only_with_the_option_of_the_page() -> None:
+    model = example_with("values", "revalidate_instances")
+    checked = model.replace(', revalidate_instances="never"', "").replace("Post", "Checked")
+    Path("blog.py").write_text(model + checked + BLOG)
+    assert run_program(POSTING) == "['tea', 'jam']\nrefused\n"
+
+
+def test_filter_turns_a_warning_into_an_exception() -> None:
+    Path("sales.py").write_text(example_with("indexes", "# sales.py"))
+    filling = example_with("indexes", 'db.get(Order, "o1", customer=')
+    search = """
+try:
+    list(db.find(Order.by_price, "500"))
+except ConcoordWarning:
+    print("raised")
+"""
+    assert run_program(example_with("python", "simplefilter"), filling, search) == "raised\n"
+
+
+def test_user_of_a_desk_is_listed_as_its_holder() -> None:
+    Path("desks.py").write_text(example_with("waiting", "# desks.py"))
+    program = f"""
+import concoord, desks, subprocess
+with concoord.open("./data", desks.Desk) as db:
+    db.get(desks.Desk, "window").sit_down()
+    subprocess.run({[*map(str, CONCOORD), "locks", "--json", "-b", "./data"]}, check=True)
+"""
+    (desk,) = json.loads(run_program(program))
+    assert (desk["name"], len(desk["holders"])) == ("window", 1)

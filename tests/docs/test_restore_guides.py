@@ -1,4 +1,7 @@
-"""Runs the commands of the guides that grow a folder, restore a cluster, and replace a host."""
+"""Runs the commands of the guides that grow a folder, restore a cluster, and replace a host.
+
+The commands of the guides to containers run without Docker or Kubernetes, on local replicas.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +31,8 @@ pytestmark = [pytest.mark.pages, pytest.mark.cluster]
 
 PRODUCTION = "docs/guide/production.md"
 ARCHIVE = "docs/guide/archive.md"
+COMPOSE = "docs/guide/compose.md"
+KUBERNETES = "docs/guide/kubernetes.md"
 MEMBERS = "docs/guide/members.md"
 MONITOR = "docs/guide/monitor.md"
 
@@ -259,6 +264,8 @@ def test_host_is_replaced_at_its_address_and_at_another_one(hosts: Hosts):
     hosts.start_as_in_guide(2)
     (status,) = commands(MEMBERS, "The new host has the old address")
     hosts.until(lambda: "survives the failure of any one" in hosts.shell(status))
+    wait = re.search(r"concoord status --wait .*", (ROOT / PRODUCTION).read_text())[0]
+    hosts.shell(wait)
     second = hosts.member_ids()
     assert list(second.values()) != list(first.values())
     assert sorted(second) == hosts.addresses[:3]
@@ -275,3 +282,104 @@ def test_host_is_replaced_at_its_address_and_at_another_one(hosts: Hosts):
     # The new host has the data, and a vote.
     hosts.kill(0)
     assert hosts.call("add", "jam") == 2
+
+
+def in_container(hosts: Hosts, command: str, n: int = 0) -> str:
+    """Turn a command for a container of Compose or Kubernetes into one for the replica `n`."""
+    host, port = hosts.addresses[n].split(":")
+    command = re.sub(
+        r"docker compose exec (-T )?replica1 |kubectl exec concoord-0 -- ", "", command
+    )
+    command = re.sub(r"docker compose run --rm \S+", "concoord", command)
+    command = re.sub(r"/archive|s3://BUCKET/PATH", "$ARCHIVE", command)
+    command = command.replace("/data/replica", str(n)).replace("/data/", "./")
+    # In a container, the default address is that of its replica.
+    if "snapshot restore" in command:
+        spare_port = hosts.addresses[3].split(":")[1]
+        command = command.replace("-p 14001", f"-p {spare_port}")
+        return f"{command} -a {host}" + ("" if " -p " in command else f" -p {port}")
+    if re.match("concoord (members|upgrade|restore)", command):
+        return re.sub(r" -b \S+", "", command) + f" -b {host}:{port}"
+    return command
+
+
+def make_a_mistake(hosts: Hosts) -> str:
+    """Add "good" and "bad" to the cart. Return an option that selects the archive between them."""
+    hosts.call("add", "good")
+    show = "concoord objects show shop.Cart ada --state --backup $ARCHIVE || true"
+    hosts.until(lambda: "good" in hosts.shell(show))
+    before = f"--at '{datetime.now(timezone.utc):%F %T.%f} UTC'"
+    hosts.call("add", "bad")
+    return before
+
+
+def test_commands_for_compose_list_the_replicas_and_restore_them(hosts: Hosts):
+    def run(command: str, n: int = 0) -> str:
+        return hosts.shell(in_container(hosts, command, n))
+
+    hosts.start_as_in_guide(0, 1, 2)
+    hosts.member_ids()
+    listed = run(commands(COMPOSE, "Start")[-1])
+    assert [address in listed for address in hosts.addresses] == [True, True, True, False]
+    run(*commands(COMPOSE, "Connect"))
+    assert (hosts.folder / "web.token").stat().st_mode & 0o077 == 0
+    hosts.shell("concoord call --class Cart --name bob show -b $CLUSTER --key web.token")
+    assert "already runs" in run(commands(COMPOSE, "Change Python or a package")[2])
+
+    before = make_a_mistake(hosts)
+    (restore,) = commands(COMPOSE, "Restore a backup")
+    run(restore.replace("--at 1h", before))
+    assert hosts.call("show") == ["good"]
+    assert '"bad"' in hosts.shell("concoord export --backup undo.snap")
+
+    hosts.call("add", "bad")
+    _, loop, restore = commands(COMPOSE, "If the cluster no longer serves calls")
+    for n in range(3):
+        hosts.stop(n)
+    rebuild = re.fullmatch("for name in replica2 replica3; do (.*); done", loop)[1]
+    for n, command in (1, rebuild), (2, rebuild), (0, restore.replace("--at 1h", before)):
+        run(command, n)
+    hosts.start_as_in_guide(0, 1, 2)
+    assert sorted(hosts.member_ids()) == hosts.addresses[:3]
+    assert hosts.call("show") == ["good"]
+
+
+def test_commands_for_kubernetes_shrink_the_cluster_and_restore_it(hosts: Hosts):
+    def run(command: str) -> str:
+        return hosts.shell(in_container(hosts, command))
+
+    page = (ROOT / KUBERNETES).read_text()
+    show_key = re.search(r"\(umask 077; docker run .*", page)[0]
+    hosts.shell(re.sub(r"docker run --rm \S+", "concoord", show_key))
+    hosts.environment["CONCOORD_KEY_FILE"] = str(hosts.folder / "cluster.keys")
+    hosts.start_as_in_guide(0, 1, 2)
+    run(re.search(r"\$ (kubectl exec .* key client .*)\|", page)[1] + ">web.token")
+    (hosts.folder / "web.token").chmod(0o600)
+    hosts.shell("concoord call --class Cart --name bob show -b $CLUSTER --key web.token")
+
+    hosts.start_as_in_guide(3)
+    assert len(hosts.ask_json("status")["members"]) == 4
+    hosts.stop(3)
+    _, remove, _ = commands(KUBERNETES, "Add or remove replicas")
+    run(re.sub(r"concoord-4\.\S+", hosts.addresses[3], remove))
+    assert sorted(hosts.member_ids()) == hosts.addresses[:3]
+
+    before = make_a_mistake(hosts)
+    (restore,) = commands(KUBERNETES, "Restore a backup")
+    run(restore.replace("--at 1h", before))
+    assert hosts.call("show") == ["good"]
+    assert '"bad"' in hosts.shell("concoord export --backup undo.snap")
+
+    hosts.call("add", "jam")
+    hosts.until(lambda: '"jam"' in hosts.shell("concoord export --backup $ARCHIVE || true"))
+    for n in range(3):
+        hosts.stop(n)
+        shutil.rmtree(hosts.folder / str(n))
+    (hosts.folder / "0").mkdir()
+    *_, restore, move, _ = commands(KUBERNETES, "If the cluster no longer serves calls")
+    run(restore)
+    run(move)
+    hosts.start_as_in_guide(0)
+    hosts.start_as_in_guide(1, 2)
+    assert sorted(hosts.member_ids()) == hosts.addresses[:3]
+    assert hosts.call("show") == ["good", "jam"]
