@@ -1,6 +1,7 @@
 """Runs the examples of the guides to building: folders, transactions, timers, jobs and so on.
 
 The guides to HTTP, etcd and Rust are run beside the tests of those subjects.
+`test_guide_commands.py` runs the commands that need servers.
 """
 
 from __future__ import annotations
@@ -14,8 +15,7 @@ from pathlib import Path
 import pytest
 from support.dev import CONCOORD
 from support.pages import assert_comments_show, blocks, run_program
-
-from concoord.testing import Cluster
+from support.waiting import until
 
 pytestmark = [pytest.mark.pages, pytest.mark.cluster, pytest.mark.usefixtures("empty_folder")]
 
@@ -23,6 +23,7 @@ MAIN = 'if __name__ == "__main__":'
 
 # The functions that the guide to jobs leaves to the reader, and tests of its tasks.
 TESTS_OF_TASKS = """
+import time
 import pytest
 from concoord.exception import JobFailedError
 from concoord.proxy.jobs import Jobs
@@ -33,6 +34,20 @@ calls = []
 
 def book_seat(order):
     return "3C"
+
+def book_too_late(job, order):
+    calls.append("begun")
+    while not job.lost:
+        time.sleep(0.01)
+    calls.append("booked")
+    return "3C"
+
+def cancel_any_seat(order):
+    calls.append("cancel")
+
+@pytest.fixture(autouse=True)
+def no_calls():
+    calls.clear()
 
 def ship(order):
     calls.append("ship")
@@ -51,6 +66,12 @@ def test_tasks_return_what_the_guide_says():
         assert unapproved.result() == "not approved"
         assert (accepted.result(), expired.result()) == ("accepted", "expired")
 
+def test_late_booking_is_cancelled_after_its_end():
+    with LocalJobs(jobs):
+        assert late_book.start("17").result() is None
+    # On a slow machine, the time can be over before the step begins.
+    assert calls in (["begun", "booked", "cancel"], ["cancel"])
+
 def test_refunded_order_is_not_shipped_again():
     with LocalJobs(jobs) as local:
         handle = deliver.start("17")
@@ -66,6 +87,30 @@ def test_method_starts_a_job(capsys):
         objects.get(Order, "17").confirm("bob")
         local.run()
     assert "charging bob" in capsys.readouterr().out
+"""
+
+# A job whose task the running worker does not know.
+DEAD_JOB = """
+import time
+from billing import jobs
+from concoord.exception import FatalJobError
+
+@jobs.task
+def hopeless(job):
+    raise FatalJobError("no card")
+
+handle = hopeless.start(id="no-card")
+with jobs.worker():
+    while handle.status() != "dead":
+        time.sleep(0.05)
+"""
+
+OPEN_SEAT = """
+import time
+import concoord
+from seats import Seat
+
+seat = concoord.open("./data", Seat).get(Seat, "7A")
 """
 
 MORE_TIMERS = """
@@ -96,11 +141,15 @@ def run_examples(*examples: str) -> None:
     assert_comments_show(list(examples), run_program(*examples))
 
 
-def run_commands(guide: str) -> list[str]:
-    """Run the `concoord` commands of a guide, and return their outputs."""
+def commands_of(guide: str) -> list[list[str]]:
     text = "".join(blocks(f"docs/guide/{guide}.md", "console"))
     lines = re.findall(r"^\$ concoord (.*)", text, re.MULTILINE)
-    return [subprocess.check_output([*CONCOORD, *shlex.split(it)], text=True) for it in lines]
+    return [[*CONCOORD, *shlex.split(it)] for it in lines]
+
+
+def run_commands(guide: str) -> list[str]:
+    """Run the `concoord` commands of a guide, and return their outputs."""
+    return [subprocess.check_output(it, text=True) for it in commands_of(guide)]
 
 
 @pytest.mark.parametrize(
@@ -135,7 +184,18 @@ def test_timers_of_the_guide_fire() -> None:
     seat, waiting, sale, allowance, testing = examples_of("timers")
     Path("seats.py").write_text("\n".join([seat, sale, allowance]))
     run_examples(waiting, testing, MORE_TIMERS)
-    run_commands("timers")
+
+
+def test_failed_timer_is_listed_and_retried() -> None:
+    seat = examples_of("timers")[0]
+    listing, retry = commands_of("timers")
+    Path("seats.py").write_text(f"{seat}        raise KeyError('a mistake')\n")
+    run_program(OPEN_SEAT, "seat.reserve(0)")
+    until(lambda: "a mistake" in subprocess.check_output(listing, text=True))
+    Path("seats.py").write_text(seat)
+    assert run_program(OPEN_SEAT, "print(seat.status)") == "reserved\n"
+    subprocess.run(retry, check=True)
+    run_program(OPEN_SEAT, 'while seat.status != "free": time.sleep(0.05)')
 
 
 def test_worker_runs_the_jobs_that_the_guide_starts() -> None:
@@ -145,7 +205,11 @@ def test_worker_runs_the_jobs_that_the_guide_starts() -> None:
         try:
             output = run_program("from billing import expense, export", start, signal, start_export)
             assert_comments_show([signal], output)
-            run_commands("jobs")
+            assert output.split()[0] in re.findall(r'"(\w+)"', start.partition("  # ")[2])
+            run_program(DEAD_JOB)
+            dead, _ = run_commands("jobs")
+            assert "no-card" in dead
+            assert "no-card" not in subprocess.check_output(commands_of("jobs")[0], text=True)
         finally:
             worker.terminate()
     assert worker.returncode == 0
@@ -154,6 +218,9 @@ def test_worker_runs_the_jobs_that_the_guide_starts() -> None:
 def test_tasks_of_the_guide_pass_their_tests() -> None:
     billing, *examples, orders, test = examples_of("jobs")
     tasks = [it for it in examples if it.startswith("@jobs.task")]
+    (book,) = (it for it in tasks if "def book" in it)
+    late_book = book.replace("def book", "def late_book").replace('"10m"', "0.1")
+    tasks.append(late_book.replace("book_seat", "book_too_late, job"))
     Path("billing.py").write_text(billing)
     Path("orders.py").write_text(orders)
     Path("test_billing.py").write_text(test)
@@ -199,20 +266,3 @@ def test_folder_follows_the_versions_of_the_upgrade_guide() -> None:
     run_program(opening, 'cart.add(shop.Item("tea", 4))')
     Path("shop.py").write_text(cart)
     assert run_program(opening, "print(cart.items[0].cents)") == "400\n"
-
-
-def test_cluster_follows_the_versions_of_the_upgrade_guide() -> None:
-    first, _, migrating, _ = examples_of("upgrade")
-    Path("hits.py").write_text(first)
-    with Cluster(1, "hits.Hits") as cluster:
-
-        def concoord(*words: str) -> str:
-            return subprocess.check_output([*CONCOORD, *words, "-b", cluster.address], text=True)
-
-        assert concoord("call", "add", '["home"]') == "2\n"
-        for source, total in (first.replace("+= 2", "+= 1"), 3), (migrating, 4):
-            Path("hits.py").write_text(source)
-            concoord("upgrade", "hits.Hits")
-            assert concoord("call", "add", '["home"]') == f"{total}\n"
-        concoord("upgrade", "--packages", "patch")
-        concoord("upgrade", "hits.Hits", "--packages", "exact")

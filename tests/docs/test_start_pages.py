@@ -66,6 +66,17 @@ def test_check_of_the_installation_prints_the_version_and_zero() -> None:
     assert (version.split()[0], count) == ("concoord", "0\n")
 
 
+def test_commands_that_build_name_what_exists() -> None:
+    """They take minutes. `tests/long/installed` installs the package, and runs a script with it."""
+    text = "".join(blocks("README.md", "console") + blocks("docs/install.md", "console"))
+    targets = re.findall(r"(?m)^([\w-]+):", (ROOT / "Makefile").read_text())
+    assert set() < set(re.findall(r"\$ make (\S+)", text)) <= set(targets)
+    (package,) = re.findall(r"\$ (scripts/package \w+)", text)
+    assert f"`{package}` builds" in (ROOT / "scripts/package").read_text()
+    name = re.search(r'(?m)^name = "(.*)"', (ROOT / "pyproject.toml").read_text())[1]
+    assert f"pip install {name.replace('-', '_')}-*.whl" in text
+
+
 def test_page_on_installation_lists_each_extra() -> None:
     extras = (ROOT / "pyproject.toml").read_text().partition("optional-dependencies]\n")[2]
     declared = re.findall(r"(?m)^(\w+) = ", extras.partition("\n\n")[0])
@@ -78,5 +89,10 @@ def test_code_and_commands_of_the_cheat_sheet_work() -> None:
     bank, *examples = blocks("docs/cheat-sheet.md", "python")
     Path("bank.py").write_text(bank)
     assert_comments_show(examples, run_program(*examples))
-    names, state, _, balance, *_ = run_commands(*blocks("docs/cheat-sheet.md", "console"))
+    outputs = run_commands(*blocks("docs/cheat-sheet.md", "console"))
+    names, state, history, balance, queues, *_ = outputs
     assert ("ada" in names, "ada@example.org" in state, balance) == (True, True, "77\n")
+    assert ("transfer('bob', 30)" in history, "mail" in queues) == (True, True)
+    assert "ada@example.org" in Path("objects.jsonl").read_text()
+    restored = examples[0].replace("./data", "./monday")
+    assert run_program(restored, 'print(db.get(Account, "ada").balance)') == "77\n"
