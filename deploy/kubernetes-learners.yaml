@@ -52,7 +52,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: concoord-learner}
       containers:
         - name: replica
-          image: registry.example.com/concoord:2.3.0
+          image: registry.example.com/concoord:2.4.0
           args:
             - replica
             - --learner

@@ -54,7 +54,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: concoord}
       containers:
         - name: replica
-          image: registry.example.com/concoord:2.3.0
+          image: registry.example.com/concoord:2.4.0
           args:
             - replica
             - --objectname=concoord.object.counter.Counter
