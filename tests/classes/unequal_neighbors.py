@@ -36,6 +36,9 @@ class Wallet:
         self.bookings += 1
         concoord.emit(self.bookings)
 
+    def book_later(self):
+        concoord.call_later(0, "book")
+
     def draw_later(self, delay, count=1):
         self.timers += [concoord.call_later(delay, "draw") for _ in range(count)]
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 import contextlib
 
 import pytest
+from faulty import Unsavable
 from support.cluster import DURABLE, NEVER_ALONE, Cluster
 from support.frames import CallInfo, WorkerProcess
 from support.paths import CLASSES
 from unequal_neighbors import Audit, Wallet
 
 import concoord
+from concoord.exception import EventsLostError
 
 AUDIT = "unequal_neighbors.Audit"
 WALLET = "unequal_neighbors.Wallet"
@@ -25,7 +27,7 @@ def cluster(tmp_path):
         cluster.environment["PYTHONPATH"] = str(CLASSES)
         for n in range(3):
             cluster.environment["NEIGHBOR_HOST"] = str(n)
-            cluster.start(WALLET, 1, "-o", AUDIT)
+            cluster.start(WALLET, 1, "-o", AUDIT, "-o", "faulty.Unsavable")
         yield cluster
 
 
@@ -69,9 +71,38 @@ def test_events_and_draws_are_the_same_everywhere_and_after_a_failover(cluster, 
         for _ in range(5):
             wallet.book()
         for reader in [*readers, concoord.events(wallet, after=positions[0])]:
-            assert take(reader, 10) == [6, 7, 8, 9, 10]
+            # The error comes if the leader has died after a comparison, and before the repair.
+            with contextlib.suppress(EventsLostError):
+                assert take(reader, 10) == [6, 7, 8, 9, 10]
         assert wallet.drawn() == tokens
         assert at_followers.get(Wallet, "ann").drawn() == tokens
+
+
+@pytest.mark.parametrize("acts_at_leader", [False, True])
+def test_readers_get_an_error_if_delayed_timers_may_have_reordered_events(cluster, acts_at_leader):
+    leader = cluster.leader()
+    followers = [n for n in range(3) if n != leader]
+    hosts = [str(n) for n in ([leader] if acts_at_leader else followers)]
+    with concoord.open(cluster.bootstrap) as db:
+        # Beside an object that can't be pickled, the followers stay diverged.
+        db.get(Unsavable).store_lambda()
+        reader = db.events(Wallet)
+        with db.transaction():
+            db.get(Audit, "log").act(hosts, timers=20)
+            db.get(Wallet, "ann").book_later()
+        db.get(Wallet, "bob").book()
+        cluster.until(lambda: all("objects diverged" in cluster.log(n) for n in followers))
+        assert {reader.next(timeout=60).name for _ in range(2)} == {"ann", "bob"}
+
+        cluster.kill(leader)
+        db.get(Wallet, "bob").book()
+        with pytest.raises(EventsLostError):
+            reader.next(timeout=60)
+        with pytest.raises(EventsLostError):
+            db.events(Wallet, after=reader.position)
+        new_reader = db.events(Wallet)
+        db.get(Wallet, "bob").book()
+        assert take(new_reader, 3) == [3]
 
 
 def test_follower_whose_timers_have_stopped_leaves_service_until_its_repair(cluster):

@@ -396,6 +396,7 @@ impl Machine {
             // The old events of built-in objects were dropped in `begin`.
             Command::DropOldEvents => steps.wake(at),
             Command::Fire(count) => steps.send_internal(at, HostedStep::Fire(count)),
+            Command::EndReaders => end_readers(at, steps),
         }
         Ok(())
     }
@@ -752,6 +753,14 @@ fn cancel(at: &mut Applying<'_>, objects: &mut Objects, steps: &mut HostedSteps,
     if let Some(outcome) = at.state.sessions.outcome(session, sequence).cloned() {
         at.emit(Effect::Replied(call, outcome));
     }
+}
+
+/// Makes all positions of hosted events invalid, also the positions that only another replica has assigned.
+fn end_readers(at: &mut Applying<'_>, steps: &mut HostedSteps) {
+    let unreached = at.state.unreached_step(at.state.time_ms);
+    at.state.events.end_hosted_readers(unreached);
+    // The positions skip with the worker's next step, which also wakes the waiting readers.
+    steps.wake(at);
 }
 
 /// Ends a session: releases what it holds and cancels its parked calls. Returns false if it does not

@@ -85,6 +85,9 @@ pub enum Command {
     /// Replace the salt. A leader that has followed no other leader puts this before the first other
     /// command of its term, in the same entry. This and the following commands need version 5.
     Salt(Salt),
+    /// End all readers of hosted events with an error. A new leader has a copy that differs from the old
+    /// leader's, and its events may be in another order.
+    EndReaders,
 }
 
 /// Identifies a step of the worker on all replicas.
@@ -133,11 +136,17 @@ impl Command {
         matches!(self, Self::Fire(0) | Self::Salt(_) | Self::Checkpoint(_))
     }
 
-    /// Whether a worker may wait for this command: for a verdict on its step, or for its repair.
+    /// Whether a worker may wait for this command: for a verdict on its step, or for its repair. A
+    /// diverged leader repairs nobody before it has ended the readers of events.
     pub(crate) const fn may_free_a_worker(&self) -> bool {
         matches!(
             self,
-            Self::Skip(_) | Self::SkipUnit(..) | Self::Keep(_) | Self::Retry(_) | Self::Compare
+            Self::Skip(_)
+                | Self::SkipUnit(..)
+                | Self::Keep(_)
+                | Self::Retry(_)
+                | Self::Compare
+                | Self::EndReaders
         )
     }
 
@@ -168,6 +177,7 @@ impl Command {
             | Self::Compare
             | Self::Retry(_)
             | Self::Salt(_)
+            | Self::EndReaders
             | Self::Fire(_)
             | Self::Wake => 32,
         }
@@ -200,6 +210,7 @@ impl fmt::Display for Command {
             Self::Refuse(call) => write!(f, "refuse call {}.{}", call.session, call.sequence),
             Self::DropOldEvents => f.write_str("drop old events"),
             Self::Salt(_) => f.write_str("salt"),
+            Self::EndReaders => f.write_str("end the readers of events"),
             Self::Compare => f.write_str("compare the copies"),
             Self::Retry(attempt) => write!(f, "retry step {}", attempt.step),
             Self::Penalize(_) | Self::PenalizeRead(..) => f.write_str("penalize a method"),

@@ -129,6 +129,8 @@ struct Version5 {
     restores: Restores,
     /// Whether the pending upgrade is a conversion.
     conversion: Option<Repeats>,
+    /// The lowest position after which a reader can get hosted events.
+    hosted_start: u64,
 }
 
 impl CapturedState {
@@ -153,7 +155,7 @@ impl CapturedState {
             decode(encoded)?
         };
         let Version4 { rewound_ms, counted_reads } = version4;
-        let Version5 { salt, upgrade_salt, restores, conversion } = version5;
+        let Version5 { salt, upgrade_salt, restores, conversion, hosted_start } = version5;
         let (state, sessions, late, containment, disks, previous_code, options, erasures, age) =
             version3;
         let mut state =
@@ -167,6 +169,7 @@ impl CapturedState {
             upgrade.migration.options = UpgradeOptions { conversion, ..options };
         }
         (state.quotas.disks, state.events.rules.age) = (disks, age);
+        state.events.rules.hosted_start = hosted_start;
         Ok(Self { state, sessions, objects, late })
     }
 
@@ -197,7 +200,9 @@ impl CapturedState {
             let upgrade_salt = upgrade.as_ref().and_then(|it| it.migration.salt);
             let restores = state.restores.without_records();
             let conversion = options.and_then(|it| it.conversion);
-            let version5 = Version5 { salt: state.salt, upgrade_salt, restores, conversion };
+            let hosted_start = state.events.hosted_start();
+            let version5 =
+                Version5 { salt: state.salt, upgrade_salt, restores, conversion, hosted_start };
             return encode(&(version3, version4, version5), objects);
         }
         if state.has_store() {

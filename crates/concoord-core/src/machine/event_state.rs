@@ -18,6 +18,8 @@
 //!    worker are added to the first checkpoint after their step.
 //! 5. A state that may lack events, such as a backup, continues with greater positions. A reader
 //!    whose position lies in the gap gets an error.
+//! 6. If a new leader may have the hosted events in another order than the old leader had, it proposes
+//!    [`Command::EndReaders`]. All readers of hosted events then get an error.
 //!
 //! # Invariants
 //!
@@ -25,6 +27,7 @@
 //! - From version 5 on, the positions of a hosted class do not depend on the events of other classes.
 //! - A reader gets all events after its position, or an error. Only erased ones are left out.
 //!
+//! [`Command::EndReaders`]: crate::format::entry::Command::EndReaders
 //! [`Command::Publish`]: crate::format::entry::Command::Publish
 
 mod age_limit;
@@ -76,11 +79,17 @@ pub(super) struct Rules {
     /// Version 3 encodes this after the rest of the state.
     #[serde(skip)]
     pub(super) age: Option<AgeLimit>,
+    /// A reader of hosted events gets an error if its position is below this. Version 5 encodes this after
+    /// the rest of the state.
+    #[serde(skip)]
+    pub(super) hosted_start: u64,
 }
 
 impl Rules {
-    pub(super) fn at(self, version: Version) -> Self {
+    /// Returns the rules of the hosted log in this cluster version.
+    pub(super) fn for_hosted(self, version: Version) -> Self {
         Self {
+            start: self.start.max(self.hosted_start),
             marks_classes: version >= Version::V3,
             counts_by_class: version >= Version::V5,
             ..self
@@ -96,6 +105,7 @@ impl Default for Rules {
             marks_classes: false,
             counts_by_class: false,
             age: None,
+            hosted_start: 0,
         }
     }
 }
@@ -127,6 +137,18 @@ impl Events {
         self.rules = Rules { start: position, ..rules };
         self.hosted.drop_all_until(position);
         self.built_in.drop_all_until(position);
+    }
+
+    /// Gives an error to each reader of hosted events whose position is below `position`. The hosted log
+    /// continues after that position from the next step of the worker on.
+    pub(super) fn end_hosted_readers(&mut self, position: u64) {
+        // The leader learns from the change that its command was applied, even if the clock stands still.
+        self.rules.hosted_start = position.max(self.rules.hosted_start + 1);
+    }
+
+    /// Returns the lowest position after which a reader can get hosted events.
+    pub(crate) const fn hosted_start(&self) -> u64 {
+        self.rules.hosted_start
     }
 
     /// Returns the position to which they have last skipped.

@@ -64,6 +64,8 @@ pub(crate) struct HostedSteps {
     pub(super) since_load: SinceLoad,
     /// The number of the worker's latest step, if that step has left due timers unfired.
     step_with_left_timers: Option<u64>,
+    /// The last entry that was a turn for timers, or whose step has left due timers unfired.
+    last_timer_entry: u64,
 }
 
 /// What the log has done to the hosted objects since this replica loaded its state. Without a worker,
@@ -228,13 +230,16 @@ impl HostedSteps {
             "steps stay in order"
         );
         let number = self.next_number();
-        let rules = at.state.events.rules.at(at.state.view.version);
+        let rules = at.state.events.rules.for_hosted(at.state.view.version);
         let catalog = &at.state.catalog;
         let is_same = |last: &StepRules| last.rules == rules && Arc::ptr_eq(&last.catalog, catalog);
         if !self.event_rules.back().is_some_and(|(_, last)| is_same(last)) {
             self.event_rules.push_back((number, StepRules { rules, catalog: Arc::clone(catalog) }));
         }
         self.last_step = unfinished.step;
+        if let HostedStep::Fire(1..) = step {
+            self.last_timer_entry = unfinished.index;
+        }
         self.since_load.has_steps = true;
         if step.call().is_some() || self.since_load.had_parked_calls {
             self.since_load.answering_steps += 1;
@@ -276,6 +281,12 @@ impl HostedSteps {
         self.step_with_left_timers.is_some()
     }
 
+    /// Whether this replica or the leader has had due timers after the entry at `index`. The leader's
+    /// timers show in its turns.
+    pub(crate) const fn had_due_timers_after(&self, index: u64) -> bool {
+        self.last_timer_entry > index
+    }
+
     /// Returns the rules for the events of a step; `None` for a read. Steps must ask in their order.
     pub(super) fn event_rules(&mut self, number: u64) -> Option<&StepRules> {
         self.get(number)?;
@@ -292,6 +303,7 @@ impl HostedSteps {
         let (_, step) = *self.unfinished.get(position)?;
         if let StepProgress::TimersLeft(_) = progress {
             self.step_with_left_timers = Some(number);
+            self.last_timer_entry = self.last_timer_entry.max(step.index);
         } else {
             self.step_with_left_timers.take_if(|earlier| *earlier < number);
         }

@@ -147,13 +147,18 @@ impl State {
     /// before that time. This state may lack steps whose tokens clients have received. The same
     /// applies to the positions of events and of the history.
     pub(crate) fn skip_lost_steps(&mut self, time_ms: u64) {
-        // An earlier skip may have had a time that an operator has since set back.
-        let unreached = time_ms.saturating_add(self.rewound_ms).min(SKIP_MS_MAX) * STEPS_PER_MS;
+        let unreached = self.unreached_step(time_ms);
         self.step = self.step.max(unreached);
         // Version 1 has no events, and its snapshots have no room for their rules.
         if self.has_events() {
             self.events.skip_to(unreached);
         }
+    }
+
+    /// Returns a number that no step and no position of an event can have reached before that time.
+    pub(super) fn unreached_step(&self, time_ms: u64) -> u64 {
+        // An earlier skip may have had a time that an operator has since set back.
+        time_ms.saturating_add(self.rewound_ms).min(SKIP_MS_MAX) * STEPS_PER_MS
     }
 
     /// Whether the revisions of etcd's keys must skip now: the steps have, and none has run since.

@@ -82,6 +82,9 @@ impl Machine {
             }
             source => source?,
         };
+        if after < self.first_valid_position(&object.class) {
+            return Err(NoEvents::Lost);
+        }
         if after > counter.last() {
             return Err(NoEvents::Ahead);
         }
@@ -134,6 +137,12 @@ impl Machine {
         let all = all.map(|(object, value)| (object, Some(value)));
         let all = all.chain(begun.map(|object| (object, None)));
         Some(all.map(|(it, value)| (self.state.catalog.resolve(&it.class), &*it.name, value)))
+    }
+
+    /// Returns the lowest position from which a reader of a class can continue.
+    fn first_valid_position(&self, class: &str) -> u64 {
+        let is_hosted = self.class(class).is_some_and(FoundClass::is_hosted);
+        if is_hosted { self.state.events.hosted_start() } else { 0 }
     }
 
     fn source(&self, object: &ObjectName, filter: &EventFilter) -> Result<Source<'_>, NoEvents> {

@@ -349,6 +349,27 @@ fn lost_future_of_a_backup_is_invalid_for_each_class() {
     assert_eq!(harness.positions(&other("x"), ALL, 2), Ok(vec![3, 101]));
 }
 
+#[test]
+fn end_of_the_readers_invalidates_each_earlier_position_of_hosted_events() {
+    let (mut harness, map) = (Harness::of(hosting), map("m"));
+    let start_of_map = harness.follow(&map);
+    harness.emit(&[hosted("a"), other("x")], 0);
+    harness.time = 1000;
+    harness.apply(Command::EndReaders);
+    // The old leader may have assigned position 2. The worker has not reported a later step yet.
+    for after in 0..=2 {
+        assert_eq!(harness.positions(&hosted("a"), ALL, after), Err(NoEvents::Lost));
+    }
+
+    harness.emit(&[hosted("a")], 0);
+    let start = harness.machine.state.events.hosted_start();
+    assert_eq!(harness.positions(&hosted("a"), ALL, 1), Err(NoEvents::Lost));
+    assert_eq!(harness.positions(&hosted("a"), ALL, start), Ok(vec![start + 1]));
+    assert_eq!(harness.machine.event_cursor(&other("x"), ALL), Ok(start));
+    harness.run(&map, "put", vec!["a".into(), 1.into()]);
+    assert_eq!(harness.values(&map, ALL, start_of_map), [put("a", 1)]);
+}
+
 /// A machine whose worker and checkpoints lag, as `replica::snapshots::checkpoints` allows.
 struct Lagging {
     machine: Machine,

@@ -475,7 +475,8 @@ impl Copies {
             };
             patched = self.shared.last_equal(facts.other_voters_with_objects().filter(is_able));
         }
-        match self.handover.lead_diverged(sound.into_iter().chain(patched), facts) {
+        let successors = sound.into_iter().chain(patched);
+        match self.handover.lead_diverged(successors, self.divergence.verified_index(), facts) {
             handover::DivergedLeaderAction::Wait => None,
             handover::DivergedLeaderAction::HandOver => {
                 let Some(patched) = patched else { return Some(CopyAction::HandOver) };
@@ -483,6 +484,12 @@ impl Copies {
                 // otherwise consider this replica healthy, and transfer leadership back.
                 actions.send(patched, PeerMessage::Unhealthy(HealthProblem::NeedsRepair));
                 Some(CopyAction::CarryOut(PlannedChange::Lead(patched)))
+            }
+            handover::DivergedLeaderAction::EndReaders => {
+                let text = "timers were due while the copies differed, so this replica may have the \
+                            events in another order: all readers of events get EventsLostError";
+                actions.note(Level::WARN, text);
+                Some(CopyAction::Propose(Command::EndReaders))
             }
             handover::DivergedLeaderAction::Keep => {
                 self.shared.forget_equal();

@@ -129,11 +129,13 @@ impl Divergence {
     }
 
     /// Handles a change of the members. If this replica has diverged and no other voter with objects is
-    /// left, its objects are the only copy, so it serves them again.
+    /// left, its objects are the only copy, so it serves them again. A sole voter becomes the leader, and
+    /// decides that as any diverged leader does, after it has ended the readers of events if need be.
     pub(crate) fn set_members(&mut self, view: &View, me: ReplicaId, actions: &mut Actions) {
         let has_others = view.voters_with_objects().any(|voter| voter.id != me);
         let is_member = view.member(me).is_some();
-        if self.has_diverged() && is_member && !has_others {
+        let is_sole_voter = view.voters().map(|voter| voter.id).eq([me]);
+        if self.has_diverged() && is_member && !has_others && !is_sole_voter {
             self.forget();
             let text = "the objects of this replica had diverged, but the others are gone: it serves \
                         calls again";

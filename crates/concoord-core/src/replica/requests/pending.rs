@@ -57,6 +57,7 @@ impl RequestKey {
             | Command::Compare
             | Command::Retry(_)
             | Command::Salt(_)
+            | Command::EndReaders
             | Command::DropOldEvents => None,
         }
     }

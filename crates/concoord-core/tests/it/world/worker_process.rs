@@ -59,6 +59,8 @@ pub(crate) enum Noise {
     Stored,
     /// It stores a random number, and ends a call with it.
     Answered,
+    /// It stores the same on all replicas, and leaves due timers unfired.
+    TimersLeft,
 }
 
 /// What comes through the socket, or through a pipe.
@@ -186,9 +188,13 @@ impl World {
 
     fn make_noise(&mut self, node: usize, call: &HostedCall, index: u64) -> Option<StepProgress> {
         let noise = *self.noise.get(&node).filter(|_| call.step.label().1 == "append")?;
-        let number = if noise == Noise::Equal { call.first_token } else { self.random.number() };
+        let is_random = matches!(noise, Noise::Stored | Noise::Answered);
+        let number = if is_random { self.random.number() } else { call.first_token };
         self.has_diverged |= noise != Noise::Equal;
         self.nodes[node].worker.process.objects.set_noise(number, index);
+        if noise == Noise::TimersLeft {
+            return Some(StepProgress::TimersLeft(call.number));
+        }
         let answer = if noise == Noise::Answered { number } else { 0 };
         let outcome = Outcome::Returned(Value::Int(answer.cast_signed()).encode().unwrap());
         let nobody = CallId { session: SessionId(u64::MAX), sequence: call.first_token };

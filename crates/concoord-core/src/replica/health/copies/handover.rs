@@ -4,10 +4,15 @@
 //!   differ are repaired while the leader is still there. The comparison is also a checkpoint, so a
 //!   replica that starts again repeats no calls.
 //! - A leader that has diverged transfers leadership to a voter that is not known to have diverged.
+//! - If there is no such voter, the diverged leader keeps its copy. Timers of a faulty class may have
+//!   delayed those of a correct class at only some replicas, and so changed the order of its events.
+//!   Therefore the leader first ends the readers of events, if any timers were due since the answers of
+//!   all replicas were last equal.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use concoord_protocol::version::Version;
 use concoord_protocol::view::ReplicaId;
 
 use super::shared_checkpoints::SharedCheckpoints;
@@ -36,6 +41,8 @@ pub(crate) enum PlannedChange {
 pub(super) enum DivergedLeaderAction {
     Wait,
     HandOver,
+    /// Propose to end the readers of hosted events, as the step before [`Self::Keep`].
+    EndReaders,
     /// Stay the leader, and treat this replica's objects as the correct ones from now on.
     Keep,
 }
@@ -67,6 +74,36 @@ struct WaitingPlan {
 struct DivergedLeadership {
     since: Duration,
     next_attempt: Duration,
+    end_of_readers: Option<ProposedEnd>,
+}
+
+/// The last proposal of a diverged leader to end the readers of events.
+#[derive(Clone, Copy)]
+struct ProposedEnd {
+    at: Duration,
+    /// The lowest valid position of hosted events at that time. Applying the proposal raises it.
+    hosted_start: u64,
+}
+
+impl DivergedLeadership {
+    /// Returns the next step of a leader that has decided to keep its copy.
+    fn keep(&mut self, verified_index: u64, facts: Facts<'_>) -> DivergedLeaderAction {
+        let state = facts.machine.state();
+        let hosted_start = state.events.hosted_start();
+        let may_have_other_order = state.view.version >= Version::V5
+            && facts.machine.steps().had_due_timers_after(verified_index);
+        let has_ended_readers =
+            self.end_of_readers.is_some_and(|it| it.hosted_start < hosted_start);
+        if has_ended_readers || !may_have_other_order {
+            return DivergedLeaderAction::Keep;
+        }
+        // The queue of proposals is emptied if a transfer of leadership begins, even if it then fails.
+        if self.end_of_readers.is_some_and(|it| facts.now() < it.at + HANDOVER_TIMEOUT) {
+            return DivergedLeaderAction::Wait;
+        }
+        self.end_of_readers = Some(ProposedEnd { at: facts.now(), hosted_start });
+        DivergedLeaderAction::EndReaders
+    }
 }
 
 impl Handover {
@@ -149,25 +186,31 @@ impl Handover {
     }
 
     /// Decides what this replica does as a leader that has diverged. `sound` lists the voters whose
-    /// objects are believed to be correct.
+    /// objects are believed to be correct. Up to the entry at `verified_index`, all replicas have given
+    /// the same answers.
     pub(super) fn lead_diverged(
         &mut self,
         sound: impl Iterator<Item = ReplicaId>,
+        verified_index: u64,
         facts: Facts<'_>,
     ) -> DivergedLeaderAction {
         let now = facts.now();
-        let diverged =
-            self.diverged.get_or_insert(DivergedLeadership { since: now, next_attempt: now });
+        let diverged = self.diverged.get_or_insert(DivergedLeadership {
+            since: now,
+            next_attempt: now,
+            end_of_readers: None,
+        });
         let sound: Vec<_> = sound.collect();
-        if sound.is_empty() || now >= diverged.since + HANDOVER_TIMEOUT {
-            return DivergedLeaderAction::Keep;
+        let has_decided = diverged.end_of_readers.is_some();
+        if has_decided || sound.is_empty() || now >= diverged.since + HANDOVER_TIMEOUT {
+            return diverged.keep(verified_index, facts);
         }
         if !sound.iter().any(|id| facts.heard_within(*id, 2 * facts.config.heartbeat)) {
             // Wait for a few heartbeats before giving up, because a new leader may not have heard from
             // all followers yet.
             let has_listened = now >= diverged.since + 4 * facts.config.heartbeat;
             return if has_listened {
-                DivergedLeaderAction::Keep
+                diverged.keep(verified_index, facts)
             } else {
                 DivergedLeaderAction::Wait
             };
