@@ -1,13 +1,16 @@
 """The driver pickles simple values itself, with exactly the results of Python's `pickle`."""
 
 import copyreg
+import enum
 import pickle
 import random
 import sys
 
+import pydantic
 import pytest
+from fuzzing.inputs import Input
 from fuzzing.targets import plain_pickles
-from fuzzing.targets.plain_pickles import PLAIN, Line, Pair, compare, plain
+from fuzzing.targets.plain_pickles import PLAIN, Builder, Colour, Line, Pair, compare, plain
 
 from concoord import SortedDict
 from concoord._values import frozen
@@ -46,6 +49,7 @@ def test_class_that_has_lost_its_name_is_left_to_pickle(monkeypatch):
     pickled = plain.dump(Line("tea"))
     monkeypatch.setattr(plain_pickles, "Line", Pair)
     assert plain.dump(Line("tea")) is None
+    assert plain.copy_mutable_parts(Line("tea")) is None
     monkeypatch.delitem(sys.modules, plain_pickles.__name__)
     assert plain.load(pickled) is None
 
@@ -54,6 +58,7 @@ def test_reducer_that_is_registered_later_counts(monkeypatch):
     assert compare(Line("tea"))
     monkeypatch.setitem(copyreg.dispatch_table, Line, lambda it: (str, (it.product,)))
     assert plain.dump(Line("tea")) is None
+    assert plain.copy_mutable_parts(Line("tea")) is None
 
 
 def test_named_tuple_with_a_new_field_is_left_to_pickle():
@@ -71,8 +76,65 @@ def test_mapping_is_stored_but_not_copied():
     value = [SortedDict({1: 2})]
     assert plain.load(plain.dump(value)) == value
     assert plain.copy(value) is None
+    assert plain.copy_mutable_parts(value) is None
 
 
 def test_copy_of_an_attribute_is_plain_unless_it_has_a_frozen_container():
     assert compare(frozen.frozen(Line("tea")))
     assert plain.copy(frozen.frozen(Line(["tea"]))) is None
+
+
+class Profile(pydantic.BaseModel):
+    value: object
+    following: bool = False
+
+
+class Cached(pydantic.BaseModel):
+    value: object
+    _cache: list = []
+
+
+def outline(value, numbers):
+    """Describe a value. Each mutable part gets a number, so the result shows what is shared."""
+    is_instance = hasattr(value, "__dict__") and not isinstance(value, (type, enum.Enum))
+    if type(value) is tuple:
+        return tuple(outline(it, numbers) for it in value)
+    if not is_instance and type(value) not in {list, dict}:
+        return repr(value)
+    if id(value) in numbers:
+        return numbers[id(value)]
+    numbers[id(value)] = len(numbers)
+    if is_instance:
+        given = sorted(getattr(value, "model_fields_set", ()))
+        return type(value), given, outline(tuple(vars(value).items()), numbers)
+    return type(value), outline(tuple(value.items() if type(value) is dict else value), numbers)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_copy_for_a_row_equals_that_of_pickle_and_shares_nothing_mutable(seed, monkeypatch):
+    usual = [
+        lambda part: Profile(value=part()),
+        lambda part: Profile(value=part(), following=True),
+        lambda part: Line(part(), Colour.RED),
+    ]
+    private = [lambda part: Cached(value=part())]
+    monkeypatch.setattr(plain_pickles, "PLAIN", PLAIN + private + usual * 10)
+    draws = random.Random(seed)
+    copied_classes = set()
+    for _ in range(1000):
+        builder = Builder(Input(draws.randbytes(2000)))
+        value = builder.value(depth=3)
+        if draws.random() < 0.2:
+            builder.add_cycle()
+        if (ours := plain.copy_mutable_parts(value)) is not None:
+            theirs = pickle.loads(pickle.dumps(value))
+            assert outline((value, ours), {}) == outline((value, theirs), {})
+            copied_classes.add(type(value))
+    assert {Profile, Line, list, dict} <= copied_classes
+    assert Cached not in copied_classes
+
+
+def test_copy_of_a_model_has_its_own_set_of_given_fields():
+    original = Profile(value=1)
+    plain.copy_mutable_parts(original).following = True
+    assert original.model_fields_set == {"value"}

@@ -97,8 +97,12 @@ impl Runner {
                 if let Some(value) = output.value() {
                     let plain = self.objects.plain();
                     match duties.nesting {
-                        Nesting::Inner => *value = nesting::copy(plain, value)?,
-                        Nesting::Row => *value = nesting::copy_for_client(plain, value)?,
+                        Nesting::Inner if !frame.route.is_in_row => {
+                            *value = nesting::copy(plain, value)?;
+                        }
+                        Nesting::Inner | Nesting::Row => {
+                            *value = nesting::copy_in_row(plain, value)?
+                        }
                         Nesting::None | Nesting::Outermost => {}
                     }
                 }

@@ -53,6 +53,8 @@ pub(crate) struct Route {
     pub(crate) has_command: bool,
     /// How deeply this frame is nested in inner calls; 0 for a client's call or a timer.
     pub(crate) depth: usize,
+    /// Whether this frame or an outer one computes a row of a client's search.
+    pub(crate) is_in_row: bool,
     /// The object's name exactly as the calling method passed it to `concoord.get`. It is set only
     /// if the name is an instance of a subclass of `str`.
     pub(crate) given_name: Option<Arc<Py<PyAny>>>,

@@ -55,6 +55,7 @@ pub(super) struct PlainClass {
     pub(super) new: Py<PyAny>,
     pub(super) has_setstate: bool,
     pub(super) field_count: usize,
+    pub(super) copy_model: Option<Py<PyAny>>,
 }
 
 #[derive(FromPyObject)]

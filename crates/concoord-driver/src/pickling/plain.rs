@@ -8,20 +8,24 @@
 //! This module writes the same bytes as `pickle`, and its loaded values share the same objects. So
 //! no result depends on which of the two has done the work. No code of a user runs here, so each
 //! function can give up halfway and return `None`. The caller then uses `pickle`, which also raises
-//! any error.
+//! any error. The one exception to the shared objects is [`Plain::copy_mutable_parts`].
 
+mod copier;
 mod opcodes;
 mod reader;
 mod writer;
+
+use std::sync::Arc;
 
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyDict, PyModule, PyString, PyType};
 
+use self::copier::Copier;
 use self::reader::Reader;
 use self::writer::Writer;
-use super::parts::Layouts;
+use super::parts::{Layout, Layouts};
 use crate::python::host::{Any, Host};
 
 /// This module handles only pickles that are shorter than this. From this size on, `pickle` would
@@ -73,6 +77,36 @@ impl Plain<'_> {
             return Ok(None);
         }
         self.load(py, &writer.into_pickle())
+    }
+
+    /// A faster [`Self::copy`], whose result shares the immutable parts with the original. A pickle
+    /// shows which parts are shared, so this copy must never become part of an object's state.
+    pub(crate) fn copy_mutable_parts<'py>(self, value: &Any<'py>) -> PyResult<Option<Any<'py>>> {
+        or_none(value.py(), Copier::new(self).copy(value))
+    }
+
+    /// Returns the layout of an instance, unless `copyreg` has a custom reducer for its class. That is
+    /// checked each time, because a module that a method imports may register a reducer at any moment.
+    fn layout_of_plain(self, instance: &Any<'_>) -> Attempt<Arc<Layout>> {
+        static REDUCERS: PyOnceLock<Py<PyDict>> = PyOnceLock::new();
+        let layout = self.layouts.of(self.host, instance)?;
+        if layout.plain.is_none()
+            || REDUCERS.import(instance.py(), "copyreg", "dispatch_table")?.contains(&layout.cls)?
+        {
+            return Err(Stop::NotPlain);
+        }
+        Ok(layout)
+    }
+
+    /// Returns the layout of a class, if `pickle` would find that class under its name.
+    fn layout_of_global(self, class: &Any<'_>) -> Attempt<Arc<Layout>> {
+        let py = class.py();
+        let layout = self.layouts.of(self.host, class)?;
+        let global = layout.global_name.as_ref().ok_or(Stop::NotPlain)?;
+        if !find_global(global.module.bind(py), global.name.bind(py))?.is(class) {
+            return Err(Stop::NotPlain);
+        }
+        Ok(layout)
     }
 }
 
@@ -136,5 +170,9 @@ impl PlainPickles {
 
     fn copy<'py>(&self, value: &Any<'py>) -> PyResult<Option<Any<'py>>> {
         self.plain().copy(value)
+    }
+
+    fn copy_mutable_parts<'py>(&self, value: &Any<'py>) -> PyResult<Option<Any<'py>>> {
+        self.plain().copy_mutable_parts(value)
     }
 }

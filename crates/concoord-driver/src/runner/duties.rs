@@ -209,9 +209,9 @@ pub(super) enum Nesting {
     /// The unit is an inner call, so the limits for depth and for used objects apply. Its arguments
     /// and its result or exception are copied, so that two objects never share a mutable value.
     Inner,
-    /// As `Inner`, for the call that computes one row of a client's search. The copy of the result
-    /// may share immutable values with the original. The remaining stack is not checked, because no
-    /// code of a user is on it.
+    /// As `Inner`, for the call that computes one row of a client's search. The copy of its result
+    /// may share immutable values with the original, and so may those of its own inner calls. The
+    /// remaining stack is not checked, because no code of a user is on it.
     Row,
 }
 

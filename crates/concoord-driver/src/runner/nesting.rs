@@ -6,8 +6,7 @@ use foldhash::HashSet;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyRecursionError;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyDict, PyList, PyTuple};
+use pyo3::types::PyTuple;
 
 use crate::base::classes::Key;
 use crate::base::frames::Frame;
@@ -23,10 +22,6 @@ const DEPTH_MAX: usize = 32;
 /// How many objects one call may use through `concoord.get`. The limit is needed because all
 /// objects that the call changes stay in memory.
 const OBJECTS_MAX: usize = 10_000;
-
-/// The result for a row of a search is copied directly if it has at most this many lists, tuples
-/// and dicts. A result with more may contain a cycle, and is copied by pickling.
-const CONTAINERS_MAX: usize = 64;
 
 /// Between calls, the set of used objects keeps its memory for this many objects.
 const USUAL_OBJECTS: usize = 16;
@@ -96,58 +91,13 @@ pub(super) fn copy<'py>(plain: Plain<'_>, value: &Any<'py>) -> PyResult<Any<'py>
     }
 }
 
-/// A faster [`copy`], for a value that will only be encoded for a client. This copy may share
-/// immutable parts with the original, since no code of a user can notice that with `is`.
-pub(super) fn copy_for_client<'py>(plain: Plain<'_>, value: &Any<'py>) -> PyResult<Any<'py>> {
-    let mut containers_left = CONTAINERS_MAX;
-    match copy_containers(value, &mut containers_left)? {
+/// A faster [`copy`], for a result in a row of a client's search. This copy may share immutable parts
+/// with the original. Only read-only methods run for a row, so no object can store the copy.
+pub(super) fn copy_in_row<'py>(plain: Plain<'_>, value: &Any<'py>) -> PyResult<Any<'py>> {
+    match plain.copy_mutable_parts(value)? {
         Some(copied) => Ok(copied),
         None => copy(plain, value),
     }
-}
-
-/// Copies a value that consists only of lists, tuples, dicts and immutable values. Returns `None`
-/// for any other value, or if it has more than `left` containers.
-fn copy_containers<'py>(value: &Any<'py>, left: &mut usize) -> PyResult<Option<Any<'py>>> {
-    let py = value.py();
-    if is_scalar(value) || is_immutable_of_library(value)? {
-        return Ok(Some(value.clone()));
-    }
-    let Some(fewer) = left.checked_sub(1) else { return Ok(None) };
-    *left = fewer;
-    if value.is_exact_instance_of::<PyDict>() {
-        let copied = PyDict::new(py);
-        for (key, item) in value.cast::<PyDict>()?.iter() {
-            if !is_scalar(&key) {
-                return Ok(None);
-            }
-            let Some(item) = copy_containers(&item, left)? else { return Ok(None) };
-            copied.set_item(key, item)?;
-        }
-        return Ok(Some(copied.into_any()));
-    }
-    let is_list = value.is_exact_instance_of::<PyList>();
-    if !is_list && !value.is_exact_instance_of::<PyTuple>() {
-        return Ok(None);
-    }
-    let mut items = Vec::new();
-    for item in value.try_iter()? {
-        let Some(item) = copy_containers(&item?, left)? else { return Ok(None) };
-        items.push(item);
-    }
-    Ok(Some(if is_list {
-        PyList::new(py, items)?.into_any()
-    } else {
-        PyTuple::new(py, items)?.into_any()
-    }))
-}
-
-fn is_immutable_of_library(value: &Any<'_>) -> PyResult<bool> {
-    static CLASSES: PyOnceLock<Py<PyTuple>> = PyOnceLock::new();
-    let classes =
-        CLASSES.import(value.py(), "concoord._host.runtime.copies", "IMMUTABLE_CLASSES")?;
-    let class = value.get_type();
-    Ok(classes.iter().any(|it| it.is(&class)))
 }
 
 /// Returns a copy of an inner call's exception for the calling method, so that the two objects

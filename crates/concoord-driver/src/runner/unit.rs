@@ -100,6 +100,7 @@ impl<'a, 'py, T> Unit<'a, 'py, T> {
         if !passes_command {
             route.has_command = false;
         }
+        route.is_in_row |= matches!(self.kind, Kind::RowCall);
         Frame::new(self.key, mode, route)
     }
 }
@@ -112,7 +113,7 @@ fn from_client(call: &MethodCall, may_create: bool) -> Route {
         origin: call.origin.clone(),
         may_create,
     };
-    Route { caller: Some(Arc::new(caller)), has_command: true, depth: 0, given_name: None }
+    Route { caller: Some(Arc::new(caller)), has_command: true, ..Route::default() }
 }
 
 fn through_get(outer: &Route, name: &Any<'_>) -> Route {
@@ -121,6 +122,7 @@ fn through_get(outer: &Route, name: &Any<'_>) -> Route {
         caller: outer.caller.clone(),
         has_command: outer.has_command,
         depth: outer.depth + 1,
+        is_in_row: outer.is_in_row,
         given_name,
     }
 }

@@ -24,7 +24,7 @@ from concoord._base import rules
 from concoord._values import generics
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Callable, Collection
 
 FIELDS_SET = "__pydantic_fields_set__"
 
@@ -71,6 +71,35 @@ def slots_of(cls: type) -> dict[str, MemberDescriptorType]:
         for name, attribute in vars(base).items()
         if type(attribute) in {MemberDescriptorType, FieldsSet}
     }
+
+
+def copier_of(cls: Any) -> Callable[[Any, dict[str, Any]], Any] | None:
+    """Return a function that copies a model of this class, or `None` unless pydantic pickles it.
+
+    The function gets a model and a copy of its fields. It returns `None` for a model with extra or
+    private attributes.
+    """
+    base = _base_model()
+    hooks = "__new__", "__reduce_ex__", "__reduce__", "__getstate__", "__setstate__"
+    if base not in cls.__mro__ or any(getattr(cls, it) is not getattr(base, it) for it in hooks):
+        return None
+    slots: Any = vars(base)
+    # The copy needs no sorting of the names, since each read of the set sorts them.
+    given = slots[FIELDS_SET].slot if type(slots[FIELDS_SET]) is FieldsSet else slots[FIELDS_SET]
+    extra = slots["__pydantic_extra__"]
+    private = slots["__pydantic_private__"]
+
+    def copy(model: Any, fields: dict[str, Any]) -> Any:
+        if extra.__get__(model) is not None or private.__get__(model) is not None:
+            return None
+        copied = object.__new__(cls)
+        object.__setattr__(copied, "__dict__", fields)
+        given.__set__(copied, given.__get__(model).copy())
+        extra.__set__(copied, None)
+        private.__set__(copied, None)
+        return copied
+
+    return copy
 
 
 def referents(parts: Collection[Any], kinds: set[type]) -> list[Any]:

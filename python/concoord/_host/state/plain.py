@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._host.runtime.functions import Reference
 from concoord._host.state import pickling, sentinels
-from concoord._host.state.model_state import slots_of
+from concoord._host.state.model_state import copier_of, slots_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -45,6 +45,8 @@ class PlainClass(NamedTuple):
     new: Callable[..., Any]
     has_setstate: bool = False
     field_count: int = 0
+    copy_model: Callable[[Any, dict[str, Any]], Any] | None = None
+    """For a pydantic model: the function that `model_state.copier_of` returns."""
 
 
 class GlobalName(NamedTuple):
@@ -80,7 +82,8 @@ def of_data_only(cls: Any) -> PlainClass | None:
             return PlainClass(
                 Form.NAMED_TUPLE, tuple.__new__, field_count=cls.__new__.__code__.co_argcount - 1
             )
-    return PlainClass(Form.STATE, cls.__new__, hasattr(cls, "__setstate__"))
+    has_setstate = hasattr(cls, "__setstate__")
+    return PlainClass(Form.STATE, cls.__new__, has_setstate, copy_model=copier_of(cls))
 
 
 def global_name(cls: type) -> GlobalName | None:

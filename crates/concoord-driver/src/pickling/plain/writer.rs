@@ -10,7 +10,7 @@ use pyo3::types::{
 };
 
 use super::opcodes as op;
-use super::{Attempt, BYTES_MAX, Plain, Stop, find_global};
+use super::{Attempt, BYTES_MAX, Plain, Stop};
 use crate::pickling::parts::PlainForm;
 use crate::python::host::Any;
 
@@ -226,29 +226,18 @@ impl<'a, 'py> Writer<'a, 'py> {
 
     fn class(&mut self, class: &Any<'py>) -> Attempt<()> {
         let py = class.py();
-        let layout = self.plain.layouts.of(self.plain.host, class)?;
+        let layout = self.plain.layout_of_global(class)?;
         let global = layout.global_name.as_ref().ok_or(Stop::NotPlain)?;
-        let module = global.module.bind(py);
-        let name = global.name.bind(py);
-        if !find_global(module, name)?.is(class) {
-            return Err(Stop::NotPlain);
-        }
-        self.value(module)?;
-        self.value(name)?;
+        self.value(global.module.bind(py))?;
+        self.value(global.name.bind(py))?;
         self.bytes.push(op::STACK_GLOBAL);
         self.memoize(class)
     }
 
     fn instance(&mut self, instance: &Any<'py>) -> Attempt<()> {
-        static REDUCERS: PyOnceLock<Py<PyDict>> = PyOnceLock::new();
         let py = instance.py();
-        let layout = self.plain.layouts.of(self.plain.host, instance)?;
+        let layout = self.plain.layout_of_plain(instance)?;
         let form = layout.plain.as_ref().ok_or(Stop::NotPlain)?.form;
-        // Give up if `copyreg` has a custom reducer for the class. Check that each time, because a
-        // module that a method imports may register one at any moment.
-        if REDUCERS.import(py, "copyreg", "dispatch_table")?.contains(&layout.cls)? {
-            return Err(Stop::NotPlain);
-        }
         self.has_part_of_object |= layout.stays_in_object;
         match form {
             PlainForm::Attributes => {

@@ -1,0 +1,105 @@
+//! Copies a plain value without pickling it. The copy shares immutable parts, such as texts and
+//! dates, with the original. Otherwise it equals the copy that `pickle` makes.
+
+use pyo3::intern;
+use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
+use pyo3::types::{PyDict, PyList, PyTuple};
+
+use super::{Attempt, Plain, Stop};
+use crate::pickling::parts::{PlainForm, is_scalar};
+use crate::python::host::Any;
+
+/// A value with more containers and instances than this may contain a cycle, and is left to
+/// `pickle`.
+const PARTS_MAX: usize = 64;
+
+pub(super) struct Copier<'a, 'py> {
+    plain: Plain<'a>,
+    parts_left: usize,
+    /// A part that occurs twice in the value is copied once.
+    copied: Vec<CopiedPart<'py>>,
+}
+
+struct CopiedPart<'py> {
+    original: Any<'py>,
+    copy: Any<'py>,
+}
+
+impl<'a, 'py> Copier<'a, 'py> {
+    pub(super) const fn new(plain: Plain<'a>) -> Self {
+        Self { plain, parts_left: PARTS_MAX, copied: Vec::new() }
+    }
+
+    pub(super) fn copy(&mut self, value: &Any<'py>) -> Attempt<Any<'py>> {
+        if is_scalar(value) || is_immutable_of_library(value)? {
+            return Ok(value.clone());
+        }
+        if let Some(known) = self.copied.iter().find(|part| part.original.is(value)) {
+            return Ok(known.copy.clone());
+        }
+        self.parts_left = self.parts_left.checked_sub(1).ok_or(Stop::NotPlain)?;
+        let py = value.py();
+        let copy = if let Ok(dict) = value.cast_exact::<PyDict>() {
+            self.dict(dict)?
+        } else if let Ok(list) = value.cast_exact::<PyList>() {
+            PyList::new(py, self.items(list.iter())?)?.into_any()
+        } else if let Ok(tuple) = value.cast_exact::<PyTuple>() {
+            PyTuple::new(py, self.items(tuple.iter())?)?.into_any()
+        } else {
+            self.instance(value)?
+        };
+        self.copied.push(CopiedPart { original: value.clone(), copy: copy.clone() });
+        Ok(copy)
+    }
+
+    fn items(&mut self, items: impl Iterator<Item = Any<'py>>) -> Attempt<Vec<Any<'py>>> {
+        items.map(|item| self.copy(&item)).collect()
+    }
+
+    fn dict(&mut self, dict: &Bound<'py, PyDict>) -> Attempt<Any<'py>> {
+        let copy = PyDict::new(dict.py());
+        for (key, item) in dict {
+            if !is_scalar(&key) {
+                return Err(Stop::NotPlain);
+            }
+            copy.set_item(key, self.copy(&item)?)?;
+        }
+        Ok(copy.into_any())
+    }
+
+    fn instance(&mut self, instance: &Any<'py>) -> Attempt<Any<'py>> {
+        let py = instance.py();
+        let layout = self.plain.layout_of_plain(instance)?;
+        let class = layout.plain.as_ref().ok_or(Stop::NotPlain)?;
+        if layout.stays_in_object {
+            return Err(Stop::NotPlain);
+        }
+        // `pickle` refuses an instance whose class it can't find by name.
+        self.plain.layout_of_global(layout.cls.bind(py))?;
+        let attributes = intern!(py, "__dict__");
+        match (class.form, &class.copy_model) {
+            (PlainForm::Call, _) if !layout.is_mutable => Ok(instance.clone()),
+            (PlainForm::Attributes, _) => {
+                let values = self.copy(&instance.getattr(attributes)?)?;
+                let copy = class.new.bind(py).call1((&layout.cls,))?;
+                copy.getattr(attributes)?.call_method1(intern!(py, "update"), (values,))?;
+                Ok(copy)
+            }
+            (PlainForm::State, Some(copy_model)) => {
+                let fields = self.copy(&instance.getattr(attributes)?)?;
+                let copy = copy_model.bind(py).call1((instance, fields))?;
+                if copy.is_none() { Err(Stop::NotPlain) } else { Ok(copy) }
+            }
+            (PlainForm::Call | PlainForm::NamedTuple | PlainForm::State, _) => Err(Stop::NotPlain),
+        }
+    }
+}
+
+fn is_immutable_of_library(value: &Any<'_>) -> PyResult<bool> {
+    static CLASSES: PyOnceLock<Py<PyTuple>> = PyOnceLock::new();
+    let classes =
+        CLASSES.import(value.py(), "concoord._host.runtime.copies", "IMMUTABLE_CLASSES")?;
+    let class = value.get_type();
+    Ok(classes.iter().any(|it| it.is(&class)))
+}
