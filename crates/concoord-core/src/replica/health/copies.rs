@@ -456,7 +456,7 @@ impl Copies {
         let leads_diverged =
             self.divergence.has_diverged() && facts.is_established_serving_leader();
         if !leads_diverged {
-            self.handover.end_diverged_leadership();
+            self.handover.end_diverged_leadership(self.divergence.has_diverged(), facts);
             return None;
         }
         let has_sound_copy = |id: &ReplicaId| {
@@ -476,7 +476,7 @@ impl Copies {
             patched = self.shared.last_equal(facts.other_voters_with_objects().filter(is_able));
         }
         let successors = sound.into_iter().chain(patched);
-        match self.handover.lead_diverged(successors, self.divergence.verified_index(), facts) {
+        match self.handover.lead_diverged(successors, self.divergence.equal_index(), facts) {
             handover::DivergedLeaderAction::Wait => None,
             handover::DivergedLeaderAction::HandOver => {
                 let Some(patched) = patched else { return Some(CopyAction::HandOver) };
@@ -486,8 +486,8 @@ impl Copies {
                 Some(CopyAction::CarryOut(PlannedChange::Lead(patched)))
             }
             handover::DivergedLeaderAction::EndReaders => {
-                let text = "timers were due while the copies differed, so this replica may have the \
-                            events in another order: all readers of events get EventsLostError";
+                let text = "timers may have fired in another order at this replica than at the \
+                            last leader, so the readers of hosted events get EventsLostError";
                 actions.note(Level::WARN, text);
                 Some(CopyAction::Propose(Command::EndReaders))
             }

@@ -23,6 +23,8 @@ pub(crate) struct Divergence {
     first_difference: String,
     /// The step with the first different answer, until `take_first_call` returns it.
     first_call: Option<NamedStep>,
+    /// Whether the difference was found although the answers were equal, as far as they were compared.
+    has_equal_answers: bool,
 }
 
 /// Identifies the history that a replica follows, by its recovery epoch and its fork. If either differs
@@ -62,6 +64,7 @@ impl Divergence {
         if !self.check.set_diverged() {
             return;
         }
+        self.has_equal_answers = true;
         let place = if class.is_empty() { String::new() } else { format!(", in {class}") };
         self.first_difference = format!(" at entry {index}{place}");
     }
@@ -72,6 +75,7 @@ impl Divergence {
         let problem = self.problem();
         self.check.forget_difference();
         self.first_difference.clear();
+        self.has_equal_answers = false;
         problem
     }
 
@@ -83,6 +87,13 @@ impl Divergence {
     /// Returns the last entry up to which all replicas are known to have given the same answers.
     pub(crate) const fn verified_index(&self) -> u64 {
         self.check.verified_index()
+    }
+
+    /// Returns the last entry up to which all replicas are known to have had their events in the same
+    /// order. The digest of the answers ignores that order, so a difference in the records alone may have
+    /// begun at any entry.
+    pub(super) const fn equal_index(&self) -> u64 {
+        if self.has_equal_answers { 0 } else { self.verified_index() }
     }
 
     pub(crate) const fn has_diverged(&self) -> bool {
@@ -128,14 +139,13 @@ impl Divergence {
         facts.is_established_serving_leader() && !self.has_diverged()
     }
 
-    /// Handles a change of the members. If this replica has diverged and no other voter with objects is
-    /// left, its objects are the only copy, so it serves them again. A sole voter becomes the leader, and
-    /// decides that as any diverged leader does, after it has ended the readers of events if need be.
+    /// Handles a change of the members. If this replica is a diverged learner and no voter with objects is
+    /// left, its objects are the only copy, so it serves them again. A voter needs no such rule: it becomes
+    /// the leader, and then keeps its copy.
     pub(crate) fn set_members(&mut self, view: &View, me: ReplicaId, actions: &mut Actions) {
-        let has_others = view.voters_with_objects().any(|voter| voter.id != me);
+        let has_voters = view.voters_with_objects().next().is_some();
         let is_member = view.member(me).is_some();
-        let is_sole_voter = view.voters().map(|voter| voter.id).eq([me]);
-        if self.has_diverged() && is_member && !has_others && !is_sole_voter {
+        if self.has_diverged() && is_member && !has_voters {
             self.forget();
             let text = "the objects of this replica had diverged, but the others are gone: it serves \
                         calls again";

@@ -6,8 +6,8 @@
 //! - A leader that has diverged transfers leadership to a voter that is not known to have diverged.
 //! - If there is no such voter, the diverged leader keeps its copy. Timers of a faulty class may have
 //!   delayed those of a correct class at only some replicas, and so changed the order of its events.
-//!   Therefore the leader first ends the readers of events, if any timers were due since the answers of
-//!   all replicas were last equal.
+//!   Therefore a replica that has diverged as a follower first ends the readers of events, if any timers
+//!   were due since the answers of all replicas were last equal.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -57,6 +57,8 @@ pub(super) struct Handover {
     /// The last step that was passed to the worker before the last comparison.
     compared_step: u64,
     diverged: Option<DivergedLeadership>,
+    /// Whether another replica has led since this one diverged.
+    has_diverged_as_follower: bool,
 }
 
 struct WaitingPlan {
@@ -74,6 +76,10 @@ struct WaitingPlan {
 struct DivergedLeadership {
     since: Duration,
     next_attempt: Duration,
+    /// Whether readers may come from another leader. Otherwise they have had this replica's events.
+    has_taken_over: bool,
+    /// The commit index when this leadership began. The old leader has run no later entry.
+    inherited_index: u64,
     end_of_readers: Option<ProposedEnd>,
 }
 
@@ -87,15 +93,23 @@ struct ProposedEnd {
 
 impl DivergedLeadership {
     /// Returns the next step of a leader that has decided to keep its copy.
-    fn keep(&mut self, verified_index: u64, facts: Facts<'_>) -> DivergedLeaderAction {
+    fn keep(&mut self, equal_index: u64, facts: Facts<'_>) -> DivergedLeaderAction {
         let state = facts.machine.state();
         let hosted_start = state.events.hosted_start();
-        let may_have_other_order = state.view.version >= Version::V5
-            && facts.machine.steps().had_due_timers_after(verified_index);
         let has_ended_readers =
             self.end_of_readers.is_some_and(|it| it.hosted_start < hosted_start);
-        if has_ended_readers || !may_have_other_order {
+        if has_ended_readers || !self.has_taken_over || state.view.version < Version::V5 {
             return DivergedLeaderAction::Keep;
+        }
+        let steps = facts.machine.steps();
+        if !steps.had_due_timers_after(equal_index) {
+            // Only the worker can tell whether the remaining entries leave timers unfired.
+            if steps.finished(facts.consensus.applied_index()) >= self.inherited_index {
+                return DivergedLeaderAction::Keep;
+            }
+            if facts.now() < self.since + HANDOVER_TIMEOUT {
+                return DivergedLeaderAction::Wait;
+            }
         }
         // The queue of proposals is emptied if a transfer of leadership begins, even if it then fails.
         if self.end_of_readers.is_some_and(|it| facts.now() < it.at + HANDOVER_TIMEOUT) {
@@ -186,31 +200,33 @@ impl Handover {
     }
 
     /// Decides what this replica does as a leader that has diverged. `sound` lists the voters whose
-    /// objects are believed to be correct. Up to the entry at `verified_index`, all replicas have given
-    /// the same answers.
+    /// objects are believed to be correct. Up to the entry at `equal_index`, all replicas are known to
+    /// have had the same events.
     pub(super) fn lead_diverged(
         &mut self,
         sound: impl Iterator<Item = ReplicaId>,
-        verified_index: u64,
+        equal_index: u64,
         facts: Facts<'_>,
     ) -> DivergedLeaderAction {
         let now = facts.now();
-        let diverged = self.diverged.get_or_insert(DivergedLeadership {
+        let diverged = self.diverged.get_or_insert_with(|| DivergedLeadership {
             since: now,
             next_attempt: now,
+            has_taken_over: self.has_diverged_as_follower,
+            inherited_index: facts.consensus.commit_index(),
             end_of_readers: None,
         });
         let sound: Vec<_> = sound.collect();
         let has_decided = diverged.end_of_readers.is_some();
         if has_decided || sound.is_empty() || now >= diverged.since + HANDOVER_TIMEOUT {
-            return diverged.keep(verified_index, facts);
+            return diverged.keep(equal_index, facts);
         }
         if !sound.iter().any(|id| facts.heard_within(*id, 2 * facts.config.heartbeat)) {
             // Wait for a few heartbeats before giving up, because a new leader may not have heard from
             // all followers yet.
             let has_listened = now >= diverged.since + 4 * facts.config.heartbeat;
             return if has_listened {
-                diverged.keep(verified_index, facts)
+                diverged.keep(equal_index, facts)
             } else {
                 DivergedLeaderAction::Wait
             };
@@ -222,7 +238,11 @@ impl Handover {
         DivergedLeaderAction::HandOver
     }
 
-    pub(super) const fn end_diverged_leadership(&mut self) {
+    /// Call this in each turn in which this replica is no leader, or has not diverged.
+    pub(super) fn end_diverged_leadership(&mut self, has_diverged: bool, facts: Facts<'_>) {
         self.diverged = None;
+        let follows = || facts.consensus.leader().is_some_and(|leader| leader != facts.id());
+        self.has_diverged_as_follower =
+            has_diverged && (self.has_diverged_as_follower || follows());
     }
 }
