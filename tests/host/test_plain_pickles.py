@@ -1,6 +1,7 @@
 """The driver pickles simple values itself, with exactly the results of Python's `pickle`."""
 
 import copyreg
+import datetime
 import enum
 import pickle
 import random
@@ -138,3 +139,16 @@ def test_copy_of_a_model_has_its_own_set_of_given_fields():
     original = Profile(value=1)
     plain.copy_mutable_parts(original).following = True
     assert original.model_fields_set == {"value"}
+
+
+class OwnZone(datetime.tzinfo):
+    def utcoffset(self, _moment):
+        return datetime.timedelta(hours=1)
+
+
+def test_time_in_a_zone_of_the_user_is_left_to_pickle():
+    moment = datetime.datetime(2027, 1, 1, tzinfo=datetime.timezone.utc)
+    assert plain.copy_mutable_parts(Line(moment)).product is moment
+    in_own_zone = moment.replace(tzinfo=OwnZone())
+    assert plain.copy_mutable_parts(Line(in_own_zone)) is None
+    assert plain.copy_mutable_parts(Line(in_own_zone.timetz())) is None

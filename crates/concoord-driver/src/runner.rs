@@ -101,7 +101,7 @@ impl Runner {
                             *value = nesting::copy(plain, value)?;
                         }
                         Nesting::Inner | Nesting::Row => {
-                            *value = nesting::copy_in_row(plain, value)?
+                            *value = nesting::copy_in_row(plain, value)?;
                         }
                         Nesting::None | Nesting::Outermost => {}
                     }

@@ -7,6 +7,7 @@ import datetime
 import decimal
 import pickle
 import uuid
+import zoneinfo
 from types import BuiltinFunctionType
 from typing import Any, TypeVar
 
@@ -22,6 +23,10 @@ IMMUTABLE: frozenset[type] = frozenset({str, int, float, bytes, bool, type(None)
 
 IMMUTABLE_CLASSES = datetime.datetime, datetime.date, decimal.Decimal, uuid.UUID
 """The rows of a client's search may share such values with their objects."""
+
+ZONED_CLASSES = datetime.datetime, datetime.time
+STANDARD_ZONES = datetime.timezone, zoneinfo.ZoneInfo
+"""The rows share a value of `ZONED_CLASSES` only if it has no zone, or one of these."""
 
 NOT_SENT = "a SortedDict stays in its object. Send dict(it), or a list such as it.items(limit=100)"
 

@@ -14,6 +14,9 @@ use crate::python::host::Any;
 /// `pickle`.
 const PARTS_MAX: usize = 64;
 
+/// The Python module that lists the immutable classes.
+const COPIES: &str = "concoord._host.runtime.copies";
+
 pub(super) struct Copier<'a, 'py> {
     plain: Plain<'a>,
     parts_left: usize,
@@ -32,7 +35,11 @@ impl<'a, 'py> Copier<'a, 'py> {
     }
 
     pub(super) fn copy(&mut self, value: &Any<'py>) -> Attempt<Any<'py>> {
-        if is_scalar(value) || is_immutable_of_library(value)? {
+        if is_scalar(value) {
+            return Ok(value.clone());
+        }
+        check_zone(value)?;
+        if is_immutable_of_library(value)? {
             return Ok(value.clone());
         }
         if let Some(known) = self.copied.iter().find(|part| part.original.is(value)) {
@@ -96,10 +103,29 @@ impl<'a, 'py> Copier<'a, 'py> {
     }
 }
 
+/// Gives up on a time with a zone of another library or of the user. `pickle` copies such a zone, and
+/// Python subtracts two times differently if they have the same zone object.
+fn check_zone(value: &Any<'_>) -> Attempt<()> {
+    static TIMES: PyOnceLock<Py<PyTuple>> = PyOnceLock::new();
+    static ZONES: PyOnceLock<Py<PyTuple>> = PyOnceLock::new();
+    let py = value.py();
+    if !has_class_in(TIMES.import(py, COPIES, "ZONED_CLASSES")?, value) {
+        return Ok(());
+    }
+    let zone = value.getattr(intern!(py, "tzinfo"))?;
+    if zone.is_none() || has_class_in(ZONES.import(py, COPIES, "STANDARD_ZONES")?, &zone) {
+        Ok(())
+    } else {
+        Err(Stop::NotPlain)
+    }
+}
+
 fn is_immutable_of_library(value: &Any<'_>) -> PyResult<bool> {
     static CLASSES: PyOnceLock<Py<PyTuple>> = PyOnceLock::new();
-    let classes =
-        CLASSES.import(value.py(), "concoord._host.runtime.copies", "IMMUTABLE_CLASSES")?;
+    Ok(has_class_in(CLASSES.import(value.py(), COPIES, "IMMUTABLE_CLASSES")?, value))
+}
+
+fn has_class_in(classes: &Bound<'_, PyTuple>, value: &Any<'_>) -> bool {
     let class = value.get_type();
-    Ok(classes.iter().any(|it| it.is(&class)))
+    classes.iter().any(|it| it.is(&class))
 }
