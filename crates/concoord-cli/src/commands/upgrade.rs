@@ -308,9 +308,10 @@ fn report_earlier_files(options: &Options, files: Vec<String>) -> Result<(), Fai
     }
     // `--repeat-calls` can't be combined with a class, so it only warns an operator who is present.
     if options.names_nothing() && (options.wait || !options.repeat_calls) {
+        let remedy = if options.repeat_calls { "leave out --wait" } else { "name a CLASS" };
         let text = format!(
             "the cluster has had this version of {} before, so the files on this host may be out of \
-             date. To install them anyway, name a CLASS",
+             date. To install them anyway, {remedy}",
             escape::line(&files.join(", "))
         );
         return Err(Failure::new(Exit::Refused, text));

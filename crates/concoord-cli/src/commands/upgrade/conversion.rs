@@ -185,7 +185,7 @@ impl Voters {
     }
 
     /// Deletes the oldest backups in that folder, and names the voters that have run the old code. Call it
-    /// only after a conversion, so that failed attempts displace no backup.
+    /// only after a conversion, so that a command that fails deletes no backup.
     pub(super) fn finish_conversion(&self, backups: Option<&Path>) {
         let folder = backups.unwrap_or_else(|| Path::new(BACKUP_FOLDER));
         KeptCopies::before_conversions_in(folder).delete_oldest();
