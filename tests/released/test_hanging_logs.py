@@ -9,7 +9,7 @@ from released.write_hanging import StallProxy, read
 
 OPTIONS = *KEEP_SESSIONS, "--apply-timeout=3"
 
-pytestmark = pytest.mark.parametrize("release", ["2.0", "2.1", "2.2", "2.3"])
+pytestmark = pytest.mark.parametrize("release", ["2.0", "2.1", "2.2", "2.3", "2.4"])
 
 
 @pytest.fixture

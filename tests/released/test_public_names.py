@@ -11,7 +11,7 @@ PAGES_OF_JOBS = "concoord.object.jobpage."
 """No program could use these. A cluster that needs them has stored their source."""
 
 
-@pytest.fixture(params=["2.0", "2.1", "2.2", "2.3"])
+@pytest.fixture(params=["2.0", "2.1", "2.2", "2.3", "2.4"])
 def recorded(request):
     return parse((RELEASED / request.param / "names.txt").read_text())
 

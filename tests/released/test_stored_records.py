@@ -8,19 +8,24 @@ import threading
 
 import pytest
 from filing import Folder, Owner
+from raffle import Raffle
 from released.readings import DAY, RELEASED, text
-from released.stored_data import Stored
+from released.stored_data import CLAIM_VERSION, Stored
 from released.write_records import (
     NAMES,
+    OPEN_FOLDER,
+    READ_FOLDER,
     DispatchProxy,
     ShelfProxy,
     add_once,
     queue_of,
     read,
     read_version_4,
+    read_version_5,
 )
 from stockroom import KEYS, Shelf
 from support.cluster import PATIENCE_SECONDS
+from support.paths import CLASSES
 
 import concoord
 from concoord._jobs.fit import unfit_jobs
@@ -58,7 +63,7 @@ def upgrade_jobs_of_2_1(stored, session, jobs):
         assert running.result(PATIENCE_SECONDS) == 1
 
 
-@pytest.mark.parametrize("release", ["2.1", "2.2", "2.3"])
+@pytest.mark.parametrize("release", ["2.1", "2.2", "2.3", "2.4"])
 @pytest.mark.parametrize("source", ["data folder", "backup"])
 def test_hosted_objects_jobs_and_schedules_continue(stored, release, source):
     serve(stored, source)
@@ -84,7 +89,7 @@ def test_hosted_objects_jobs_and_schedules_continue(stored, release, source):
             assert reminder.note == "after a day"
 
 
-@pytest.mark.parametrize("release", ["2.2", "2.3"])
+@pytest.mark.parametrize("release", ["2.2", "2.3", "2.4"])
 @pytest.mark.parametrize("source", ["data folder", "backup", "archive"])
 def test_indexes_items_blocks_and_stored_failures_continue(stored, source):
     serve(stored, source)
@@ -118,7 +123,7 @@ def test_indexes_items_blocks_and_stored_failures_continue(stored, source):
     assert "Upgraded" not in (stored.folder / "code/stockroom.py").read_text()
 
 
-@pytest.mark.parametrize("release", ["2.3"])
+@pytest.mark.parametrize("release", ["2.3", "2.4"])
 @pytest.mark.parametrize("source", ["data folder", "backup", "archive"])
 def test_secrets_references_migrations_and_races_continue(stored, source):
     serve(stored, source)
@@ -145,7 +150,68 @@ def test_secrets_references_migrations_and_races_continue(stored, source):
             assert chosen.result(PATIENCE_SECONDS) == (earlier, ("quick", earlier), 1)
 
 
-@pytest.mark.parametrize("release", ["2.2", "2.3"])
+@pytest.mark.parametrize("release", ["2.4"])
+@pytest.mark.parametrize("source", ["data folder", "backup", "archive"])
+def test_edits_salted_draws_and_numbers_of_a_class_continue(stored, source):
+    serve(stored, source)
+    session = stored.session()
+    for name in NAMES:
+        recorded, raffle = stored.recorded[name], session.get(Raffle, name)
+        assert read_version_5(session, name, recorded["raffle_position"]) == recorded["version_5"]
+        with pytest.raises(ValueError, match="undone"):
+            raffle.draw_and_fail()
+        assert raffle.draw_later(30 * DAY) > max(recorded["timers"])
+        assert raffle.cancel(recorded["timers"][0])
+
+    stored.advance(DAY + 60)
+    for name in NAMES:
+        raffle = session.get(Raffle, name)
+        stored.until(lambda raffle=raffle: len(raffle.drawn()) > 2)
+        # The discarded ticket had the number 2.
+        assert list(raffle.drawn()) == [0, 1, 3]
+
+
+@pytest.mark.parametrize("release", ["2.4"])
+@pytest.mark.parametrize("source", ["data folder", "backup"])
+def test_number_of_a_migration_that_has_run_stays_taken(stored, source):
+    serve(stored, source)
+    assert stored.session().get(Raffle, "migrated").migrations == 1
+    stored.ask("classes", "--write", code := stored.folder / "code")
+    shutil.rmtree(code / "concoord", ignore_errors=True)
+    changed = (code / "raffle.py").read_text().replace("count_migration", "count_twice")
+    (code / "raffle.py").write_text(changed.replace("+= 1", "+= 2"))
+    refusal = stored.run("upgrade", "raffle.Raffle", "-b", stored.bootstrap, folder=code)
+    assert refusal.returncode != 0
+    assert "count_migration" in refusal.stderr
+
+
+@pytest.mark.parametrize("release", ["2.4"])
+def test_closed_folder_is_exported_and_opens(stored, project):
+    exported = map(json.loads, stored.output("export", "-b", "./folder").splitlines())
+    (raffle,) = (it for it in exported if it["type"] == "object" and it["name"] == "spring")
+    assert raffle["state"]["prize"].items() >= {"label": "cup", "cents": 50}.items()
+
+    shutil.copy(CLASSES / "raffle.py", project.folder)
+    assert project.output(OPEN_FOLDER + READ_FOLDER) == stored.recorded["folder"]
+    assert project.output(f"{OPEN_FOLDER}print(it.draw())") == "2"
+
+
+@pytest.mark.parametrize("release", ["2.4"])
+def test_closed_folder_is_converted_by_its_stored_outlines(stored, project, monkeypatch):
+    # No worker can run the stored code on this Python, and the fields have changed their places.
+    (site := stored.folder / "site").mkdir()
+    (site / "sitecustomize.py").write_text(CLAIM_VERSION.format([3, 99]))
+    monkeypatch.setenv("PYTHONPATH", str(site))
+    fields = "    label: str\n", "    cents: int\n"
+    source = (CLASSES / "raffle.py").read_text()
+    assert "".join(fields) in source
+    project.write("raffle.py", source.replace("".join(fields), "".join(reversed(fields))))
+
+    assert project.output(OPEN_FOLDER + READ_FOLDER) == stored.recorded["folder"]
+    assert (stored.folder / "folder/concoord-open/converted-1").exists()
+
+
+@pytest.mark.parametrize("release", ["2.2", "2.3", "2.4"])
 def test_each_point_of_the_archive_opens(stored):
     assert list(stored.folder.glob("archive/**/*.part"))
     stored.output("archive", "verify", "archive")
@@ -156,7 +222,7 @@ def test_each_point_of_the_archive_opens(stored):
         assert [json.loads(it).get("name") for it in lines.splitlines()].count("large") == expected
 
 
-@pytest.mark.parametrize("release", ["2.1", "2.2", "2.3"])
+@pytest.mark.parametrize("release", ["2.1", "2.2", "2.3", "2.4"])
 def test_sql_finds_each_exported_object(stored, release):
     exported = map(json.loads, (RELEASED / release / "export.jsonl").read_bytes().splitlines())
     expected = {(it["class"], it["name"]) for it in exported if it["type"] == "object"}
@@ -168,7 +234,7 @@ def test_sql_finds_each_exported_object(stored, release):
     assert {(it["c"], it["n"]) for it in rows} >= expected
 
 
-@pytest.mark.parametrize("release", ["2.1", "2.2", "2.3"])
+@pytest.mark.parametrize("release", ["2.1", "2.2", "2.3", "2.4"])
 def test_export_keeps_its_lines_and_keys(stored, release):
     exported = list(map(json.loads, stored.output("export", "--backup", "backup").splitlines()))
     for line in (RELEASED / release / "export.jsonl").read_text(encoding="utf-8").splitlines():

@@ -36,7 +36,7 @@ from concoord.proxy.schedule import Schedule
 ADDRESSES = [f"127.255.255.{n}:13020" for n in (1, 2, 3)]
 """Replicas that open the folders try these addresses first. So no test may ever listen there."""
 
-FILES = ["0", "1", "2", "archive", "backup", "key", "*.token", "*.pickle", "depotproxy.py"]
+FILES = ["[012]", "archive", "backup", "folder", "key", "*.token", "*.pickle", "depotproxy.py"]
 
 VALUES = [
     *(None, True, -1, 2**70, 0.1, 1j, "grün", b"\x00\xff", (1, [2]), {1: {2}}, frozenset("ab")),

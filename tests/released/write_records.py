@@ -3,11 +3,13 @@
     PYTHONPATH=tests:tests/classes python -m released.write_records FOLDER
 
 Like `write_data.py`, but for one replica. `export.jsonl` gets the export of the backup.
+`data.tar.xz` also gets `folder`, a closed folder of `concoord.open`.
 """
 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import os
 import shutil
@@ -21,10 +23,12 @@ from zoneinfo import ZoneInfo
 
 from dispatch import Dispatch
 from filing import Folder, Owner
+from raffle import Raffle
 from released.readings import DAY, Gateway, text
 from released.write_data import ADDRESSES, VALUES, pack
 from stockroom import KEYS, Shelf
 from support.cluster import DURABLE, NEVER_ALONE, Cluster
+from support.folders import Project
 from support.paths import CLASSES
 
 import concoord
@@ -36,12 +40,27 @@ from concoord.proxy.schedule import Schedule
 HOSTED = [
     "dispatch.Dispatch",
     "filing",
+    "raffle.Raffle",
     "stockroom.Shelf",
     "concoord.object.jobs.Jobs",
     "concoord.object.schedule.Schedule",
 ]
 NAMES = ["in-store", "in-log"]
 """The name of an object, job or schedule says where the data folder has its state."""
+
+MIGRATION = """
+    @concoord.migration(1)
+    def count_migration(self):
+        self.migrations += 1
+"""
+"""An upgrade appends this to the class `Raffle`."""
+
+OPEN_FOLDER = """
+import concoord, raffle
+db = concoord.open("./folder", raffle.Raffle)
+it = db.get(raffle.Raffle, "spring")
+"""
+READ_FOLDER = "print(it.prize.label, it.prize.cents, it.drawn())"
 
 DispatchProxy = concoord.proxy_for(Dispatch)
 ShelfProxy = concoord.proxy_for(Shelf)
@@ -167,6 +186,59 @@ def fill_version_4(replicas: Cluster, session: concoord.Session, name: str) -> d
     return {"version_4": read_version_4(session, name)}
 
 
+def read_version_5(session: concoord.Session, name: str, position: int) -> dict[str, str]:
+    raffle = session.get(Raffle, name)
+    values = {"fields": concoord.fields(raffle), "tickets": raffle.drawn()}
+    with contextlib.closing(concoord.events(raffle, after=position)) as events:
+        values["events"] = [(it.position, it.value) for it in itertools.islice(events, 3)]
+    return {key: repr(value) for key, value in values.items()}
+
+
+def fill_version_5(replicas: Cluster, session: concoord.Session, name: str) -> dict[str, object]:
+    raffle = session.get(Raffle, name)
+    with contextlib.closing(concoord.events(raffle)) as events:
+        position = events.position
+    raffle.draw()
+    with contextlib.suppress(ValueError):
+        raffle.draw_and_fail()
+    # The ticket of a timer depends on the salt, and on the number of the timer.
+    raffle.draw_later(0)
+    replicas.until(lambda: len(raffle.drawn()) == 2)
+    raffle.discard(raffle.draw())
+    concoord.edit(raffle, {"prize.cents": 50}, expect={"prize.label": "cup"})
+    return {
+        "raffle_position": position,
+        "timers": [raffle.draw_later(DAY), raffle.draw_later(DAY)],
+        "version_5": read_version_5(session, name, position),
+    }
+
+
+def migrate_and_restore(replicas: Cluster) -> None:
+    """Make the cluster remember a migration that has run, and a restore."""
+    with contextlib.closing(concoord.Session(replicas.bootstrap)) as session:
+        session.get(Raffle, "migrated").draw()
+    with (replicas.folder / "raffle.py").open("a") as source:
+        source.write(MIGRATION)
+    replicas.ask("upgrade", "raffle.Raffle")
+    replicas.ask("snapshot", "save", "backup")
+    replicas.ask("restore", "backup", "--replace")
+
+
+def write_folder(replicas: Cluster) -> str:
+    """Fill `folder` with `concoord restore`, and close it. Return the output of `READ_FOLDER`."""
+    (place := replicas.folder / "project").mkdir()
+    shutil.copy(CLASSES / "raffle.py", place)
+    project = Project(place)
+    project.output(f"{OPEN_FOLDER}it.draw(); concoord.edit(it, {{'prize.cents': 50}})")
+    replicas.until(lambda: not project.processes())
+    (place / "folder").rename(place / "source")
+    replicas.output("restore", "./source", "-b", "./folder", folder=place)
+    values = project.output(f"{OPEN_FOLDER}it.draw(); {READ_FOLDER}")
+    replicas.until(lambda: not project.processes())
+    (place / "folder").rename(replicas.folder / "folder")
+    return values
+
+
 def write_archive(replicas: Cluster) -> dict[str, str]:
     """Start the replica with an archive. Return the times of a full point and two increments."""
 
@@ -191,9 +263,10 @@ def write_archive(replicas: Cluster) -> dict[str, str]:
 
 
 def write(replicas: Cluster, target: Path) -> None:
-    for source in "depot.py", "dispatch.py", "filing.py", "stockroom.py":
+    for source in "depot.py", "dispatch.py", "filing.py", "raffle.py", "stockroom.py":
         shutil.copy(CLASSES / source, replicas.folder)
     replicas.serve([0], *(f"-o{name}" for name in HOSTED))
+    migrate_and_restore(replicas)
     # The cluster keeps the earlier code for a rollback.
     with (replicas.folder / "stockroom.py").open("a") as source:
         source.write("# Upgraded.\n")
@@ -212,6 +285,7 @@ def write(replicas: Cluster, target: Path) -> None:
             recorded[name] = fill(replicas, session, name)
             recorded[name] |= fill_version_4(replicas, session, name)
             recorded[name] |= fill_version_3(replicas, session, name)
+            recorded[name] |= fill_version_5(replicas, session, name)
             add_once(gateway, name)
     replicas.kill(0)
 
@@ -223,6 +297,7 @@ def write(replicas: Cluster, target: Path) -> None:
     shutil.rmtree(replicas.folder / "0")
     (replicas.folder / "killed").rename(replicas.folder / "0")
     (target / "export.jsonl").write_text(replicas.output("export", "--backup", "backup"))
+    recorded["folder"] = write_folder(replicas)
     pack(replicas.folder, recorded, target)
 
 

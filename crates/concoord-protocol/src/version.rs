@@ -55,7 +55,7 @@ impl Version {
     /// The version of release 2.4.
     pub const V5: Self = Self(5);
     /// The latest version whose formats are final. Tests keep its messages and files.
-    pub const RELEASED: Self = Self::V4;
+    pub const RELEASED: Self = Self::V5;
 }
 
 impl Versions {

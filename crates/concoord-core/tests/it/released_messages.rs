@@ -7,7 +7,9 @@ use std::fmt::Debug;
 use std::fs;
 use std::path::Path;
 
+use concoord_core::format::upload::{Part, RestoreStatus};
 use concoord_core::peer::{PeerMessage, Received, Transfer};
+use concoord_protocol::code::{Repeats, UpgradeOptions};
 use concoord_protocol::message::{Answer, Hello, Request, Welcome, read_message};
 use concoord_protocol::platform::Platform;
 use concoord_protocol::version::{Version, Versions};
@@ -35,11 +37,15 @@ fn messages_of_all_supported_versions_are_decoded() {
             let text = match kind {
                 "Answer" => decode::<Answer>(&bytes),
                 "Hello" => decode::<Hello>(&bytes),
+                "Part" => decode::<Part>(&bytes),
                 "PeerMessage" => decode::<PeerMessage>(&bytes),
                 "Platform" => decode::<Platform>(&bytes),
                 "Received" => decode::<Received>(&bytes),
+                "Repeats" => decode::<Repeats>(&bytes),
                 "Request" => decode::<Request>(&bytes),
+                "RestoreStatus" => decode::<RestoreStatus>(&bytes),
                 "Transfer" => decode::<Transfer>(&bytes),
+                "UpgradeOptions" => decode::<UpgradeOptions>(&bytes),
                 "Welcome" => decode::<Welcome>(&bytes),
                 _ => panic!("unknown type {kind}"),
             };
