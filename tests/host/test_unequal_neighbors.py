@@ -70,12 +70,30 @@ def test_events_and_draws_are_the_same_everywhere_and_after_a_failover(cluster, 
         cluster.kill(leader)
         for _ in range(5):
             wallet.book()
-        for reader in [*readers, concoord.events(wallet, after=positions[0])]:
-            # The error comes if the leader has died after a comparison, and before the repair.
-            with contextlib.suppress(EventsLostError):
+        # The error comes if the leader has died after a comparison, and before the repair.
+        with contextlib.suppress(EventsLostError):
+            for reader in [*readers, concoord.events(wallet, after=positions[0])]:
                 assert take(reader, 10) == [6, 7, 8, 9, 10]
         assert wallet.drawn() == tokens
         assert at_followers.get(Wallet, "ann").drawn() == tokens
+
+
+@pytest.mark.parametrize("acts_at_leader", [False, True])
+def test_readers_continue_after_a_failover_if_no_timer_was_due(cluster, acts_at_leader):
+    leader = cluster.leader()
+    hosts = [str(n) for n in range(3) if (n == leader) == acts_at_leader]
+    with concoord.open(cluster.bootstrap) as db:
+        wallet = db.get(Wallet, "ann")
+        readers = [concoord.events(wallet, after=0), db.events(Wallet, after=0)]
+        db.get(Audit, "log").act(hosts, events=3)
+        wallet.book()
+        assert [take(reader, 1) for reader in readers] == [[1], [1]]
+
+        cluster.kill(leader)
+        wallet.book()
+        wallet.book()
+        readers.append(concoord.events(wallet, after=readers[0].position))
+        assert [take(reader, 3) for reader in readers] == [[2, 3]] * 3
 
 
 @pytest.mark.parametrize("acts_at_leader", [False, True])

@@ -222,8 +222,7 @@ pub enum HealthProblem {
     Slow,
     /// No worker can be started for its objects.
     NoWorker,
-    /// The member's hosted objects have returned other results than the objects of the other replicas,
-    /// so the member must be removed. Used up to cluster version 3.
+    /// Only cluster versions up to 3 send this. It keeps the numbers of the later variants.
     Diverged,
     /// It needs a snapshot, which fits on its disk only in place of its state. From version 3 on.
     NoSpace,

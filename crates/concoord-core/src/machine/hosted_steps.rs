@@ -64,8 +64,8 @@ pub(crate) struct HostedSteps {
     pub(super) since_load: SinceLoad,
     /// The number of the worker's latest step, if that step has left due timers unfired.
     step_with_left_timers: Option<u64>,
-    /// The last entry that was a turn for timers, or whose step has left due timers unfired.
-    last_timer_entry: u64,
+    /// Whether any step was a turn for timers, or has left due timers unfired.
+    had_due_timers: bool,
 }
 
 /// What the log has done to the hosted objects since this replica loaded its state. Without a worker,
@@ -237,9 +237,7 @@ impl HostedSteps {
             self.event_rules.push_back((number, StepRules { rules, catalog: Arc::clone(catalog) }));
         }
         self.last_step = unfinished.step;
-        if let HostedStep::Fire(1..) = step {
-            self.last_timer_entry = unfinished.index;
-        }
+        self.had_due_timers |= matches!(step, HostedStep::Fire(1..));
         self.since_load.has_steps = true;
         if step.call().is_some() || self.since_load.had_parked_calls {
             self.since_load.answering_steps += 1;
@@ -281,10 +279,10 @@ impl HostedSteps {
         self.step_with_left_timers.is_some()
     }
 
-    /// Whether this replica or the leader has had due timers after the entry at `index`. The leader's
+    /// Whether this replica or the leader has had due timers since the state was loaded. The leader's
     /// timers show in its turns.
-    pub(crate) const fn had_due_timers_after(&self, index: u64) -> bool {
-        self.last_timer_entry > index
+    pub(crate) const fn had_due_timers(&self) -> bool {
+        self.had_due_timers
     }
 
     /// Returns the rules for the events of a step; `None` for a read. Steps must ask in their order.
@@ -303,7 +301,7 @@ impl HostedSteps {
         let (_, step) = *self.unfinished.get(position)?;
         if let StepProgress::TimersLeft(_) = progress {
             self.step_with_left_timers = Some(number);
-            self.last_timer_entry = self.last_timer_entry.max(step.index);
+            self.had_due_timers = true;
         } else {
             self.step_with_left_timers.take_if(|earlier| *earlier < number);
         }

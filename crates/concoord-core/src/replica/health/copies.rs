@@ -456,7 +456,7 @@ impl Copies {
         let leads_diverged =
             self.divergence.has_diverged() && facts.is_established_serving_leader();
         if !leads_diverged {
-            self.handover.end_diverged_leadership(self.divergence.has_diverged(), facts);
+            self.handover.end_diverged_leadership(self.divergence.has_diverged());
             return None;
         }
         let has_sound_copy = |id: &ReplicaId| {
@@ -476,7 +476,7 @@ impl Copies {
             patched = self.shared.last_equal(facts.other_voters_with_objects().filter(is_able));
         }
         let successors = sound.into_iter().chain(patched);
-        match self.handover.lead_diverged(successors, self.divergence.equal_index(), facts) {
+        match self.handover.lead_diverged(successors, facts) {
             handover::DivergedLeaderAction::Wait => None,
             handover::DivergedLeaderAction::HandOver => {
                 let Some(patched) = patched else { return Some(CopyAction::HandOver) };

@@ -23,8 +23,6 @@ pub(crate) struct Divergence {
     first_difference: String,
     /// The step with the first different answer, until `take_first_call` returns it.
     first_call: Option<NamedStep>,
-    /// Whether the difference was found although the answers were equal, as far as they were compared.
-    has_equal_answers: bool,
 }
 
 /// Identifies the history that a replica follows, by its recovery epoch and its fork. If either differs
@@ -64,7 +62,6 @@ impl Divergence {
         if !self.check.set_diverged() {
             return;
         }
-        self.has_equal_answers = true;
         let place = if class.is_empty() { String::new() } else { format!(", in {class}") };
         self.first_difference = format!(" at entry {index}{place}");
     }
@@ -75,7 +72,6 @@ impl Divergence {
         let problem = self.problem();
         self.check.forget_difference();
         self.first_difference.clear();
-        self.has_equal_answers = false;
         problem
     }
 
@@ -87,13 +83,6 @@ impl Divergence {
     /// Returns the last entry up to which all replicas are known to have given the same answers.
     pub(crate) const fn verified_index(&self) -> u64 {
         self.check.verified_index()
-    }
-
-    /// Returns the last entry up to which all replicas are known to have had their events in the same
-    /// order. The digest of the answers ignores that order, so a difference in the records alone may have
-    /// begun at any entry.
-    pub(super) const fn equal_index(&self) -> u64 {
-        if self.has_equal_answers { 0 } else { self.verified_index() }
     }
 
     pub(crate) const fn has_diverged(&self) -> bool {

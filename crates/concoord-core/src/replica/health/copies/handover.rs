@@ -7,7 +7,7 @@
 //! - If there is no such voter, the diverged leader keeps its copy. Timers of a faulty class may have
 //!   delayed those of a correct class at only some replicas, and so changed the order of its events.
 //!   Therefore a replica that has diverged as a follower first ends the readers of events, if any timers
-//!   were due since the answers of all replicas were last equal.
+//!   were due since it loaded its state.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -57,7 +57,7 @@ pub(super) struct Handover {
     /// The last step that was passed to the worker before the last comparison.
     compared_step: u64,
     diverged: Option<DivergedLeadership>,
-    /// Whether another replica has led since this one diverged.
+    /// Whether this replica had diverged already before it became the leader.
     has_diverged_as_follower: bool,
 }
 
@@ -93,7 +93,7 @@ struct ProposedEnd {
 
 impl DivergedLeadership {
     /// Returns the next step of a leader that has decided to keep its copy.
-    fn keep(&mut self, equal_index: u64, facts: Facts<'_>) -> DivergedLeaderAction {
+    fn keep(&mut self, facts: Facts<'_>) -> DivergedLeaderAction {
         let state = facts.machine.state();
         let hosted_start = state.events.hosted_start();
         let has_ended_readers =
@@ -102,7 +102,7 @@ impl DivergedLeadership {
             return DivergedLeaderAction::Keep;
         }
         let steps = facts.machine.steps();
-        if !steps.had_due_timers_after(equal_index) {
+        if !steps.had_due_timers() {
             // Only the worker can tell whether the remaining entries leave timers unfired.
             if steps.finished(facts.consensus.applied_index()) >= self.inherited_index {
                 return DivergedLeaderAction::Keep;
@@ -200,12 +200,10 @@ impl Handover {
     }
 
     /// Decides what this replica does as a leader that has diverged. `sound` lists the voters whose
-    /// objects are believed to be correct. Up to the entry at `equal_index`, all replicas are known to
-    /// have had the same events.
+    /// objects are believed to be correct.
     pub(super) fn lead_diverged(
         &mut self,
         sound: impl Iterator<Item = ReplicaId>,
-        equal_index: u64,
         facts: Facts<'_>,
     ) -> DivergedLeaderAction {
         let now = facts.now();
@@ -219,17 +217,13 @@ impl Handover {
         let sound: Vec<_> = sound.collect();
         let has_decided = diverged.end_of_readers.is_some();
         if has_decided || sound.is_empty() || now >= diverged.since + HANDOVER_TIMEOUT {
-            return diverged.keep(equal_index, facts);
+            return diverged.keep(facts);
         }
         if !sound.iter().any(|id| facts.heard_within(*id, 2 * facts.config.heartbeat)) {
             // Wait for a few heartbeats before giving up, because a new leader may not have heard from
             // all followers yet.
             let has_listened = now >= diverged.since + 4 * facts.config.heartbeat;
-            return if has_listened {
-                diverged.keep(equal_index, facts)
-            } else {
-                DivergedLeaderAction::Wait
-            };
+            return if has_listened { diverged.keep(facts) } else { DivergedLeaderAction::Wait };
         }
         if now < diverged.next_attempt {
             return DivergedLeaderAction::Wait;
@@ -239,10 +233,8 @@ impl Handover {
     }
 
     /// Call this in each turn in which this replica is no leader, or has not diverged.
-    pub(super) fn end_diverged_leadership(&mut self, has_diverged: bool, facts: Facts<'_>) {
+    pub(super) const fn end_diverged_leadership(&mut self, has_diverged: bool) {
         self.diverged = None;
-        let follows = || facts.consensus.leader().is_some_and(|leader| leader != facts.id());
-        self.has_diverged_as_follower =
-            has_diverged && (self.has_diverged_as_follower || follows());
+        self.has_diverged_as_follower = has_diverged;
     }
 }
