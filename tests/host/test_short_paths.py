@@ -297,6 +297,33 @@ def test_random_searches_end_as_without_their_short_paths(seed, monkeypatch):
         assert results(*arguments) == expected, arguments
 
 
+class Author:
+    def __init__(self) -> None:
+        self.box = Box(content=["stored"])
+
+    @concoord.readonly
+    def profile(self) -> Any:
+        return self.box
+
+
+class Story:
+    @concoord.readonly
+    def summary(self) -> Any:
+        profile = concoord.get(Author, "ada").profile()
+        profile.content.append("for this row")
+        return profile
+
+
+def test_row_gets_its_own_copy_of_another_object_s_model():
+    objects = LocalObjects(Author, Story)
+    for cls, name in (Author, "ada"), (Story, "first"), (Story, "second"):
+        concoord.create(objects.get(cls, name))
+    rows = [it.result for it in objects.find(Story, call="summary")]
+    assert rows == [objects.get(Story, "first").summary()] * 2
+    assert rows[0].content == ["stored", "for this row"]
+    assert objects.get(Author, "ada").profile().content == ["stored"]
+
+
 class Diver:
     def dive(self, levels: int) -> None:
         if levels:

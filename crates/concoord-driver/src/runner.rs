@@ -52,6 +52,7 @@ use crate::objects::records::Records;
 use crate::objects::references::{self, Ancestry, OnRemove};
 use crate::objects::table::Objects;
 use crate::objects::{index_entries, mappings, unloadable};
+use crate::pickling::plain::Receiver;
 use crate::python::codec::Failure;
 use crate::python::errors::{blocked, exception, over_quota, removed, skipped};
 use crate::python::host::{Host, ObjectWaits, Rules};
@@ -96,15 +97,12 @@ impl Runner {
                 let mut output = code(frame, arguments).map_err(Into::into)?;
                 if let Some(value) = output.value() {
                     let plain = self.objects.plain();
-                    match duties.nesting {
-                        Nesting::Inner if !frame.route.is_in_row => {
-                            *value = nesting::copy(plain, value)?;
-                        }
-                        Nesting::Inner | Nesting::Row => {
-                            *value = nesting::copy_in_row(plain, value)?;
-                        }
-                        Nesting::None | Nesting::Outermost => {}
-                    }
+                    *value = match duties.nesting {
+                        Nesting::Inner if !frame.route.is_in_row => nesting::copy(plain, value)?,
+                        Nesting::Inner => nesting::copy_in_row(plain, value, Receiver::Method)?,
+                        Nesting::Row => nesting::copy_in_row(plain, value, Receiver::Client)?,
+                        Nesting::None | Nesting::Outermost => return Ok(output),
+                    };
                 }
                 Ok(output)
             })

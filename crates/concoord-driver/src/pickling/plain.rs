@@ -23,6 +23,7 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyDict, PyModule, PyString, PyType};
 
 use self::copier::Copier;
+pub(crate) use self::copier::Receiver;
 use self::reader::Reader;
 use self::writer::Writer;
 use super::parts::{Layout, Layouts};
@@ -81,8 +82,12 @@ impl Plain<'_> {
 
     /// A faster [`Self::copy`], whose result shares the immutable parts with the original. A pickle
     /// shows which parts are shared, so this copy must never become part of an object's state.
-    pub(crate) fn copy_mutable_parts<'py>(self, value: &Any<'py>) -> PyResult<Option<Any<'py>>> {
-        or_none(value.py(), Copier::new(self).copy(value))
+    pub(crate) fn copy_mutable_parts<'py>(
+        self,
+        value: &Any<'py>,
+        receiver: Receiver,
+    ) -> PyResult<Option<Any<'py>>> {
+        or_none(value.py(), Copier::new(self, receiver).copy(value))
     }
 
     /// Returns the layout of an instance, unless `copyreg` has a custom reducer for its class. That is
@@ -173,6 +178,6 @@ impl PlainPickles {
     }
 
     fn copy_mutable_parts<'py>(&self, value: &Any<'py>) -> PyResult<Option<Any<'py>>> {
-        self.plain().copy_mutable_parts(value)
+        self.plain().copy_mutable_parts(value, Receiver::Method)
     }
 }

@@ -11,7 +11,7 @@ use pyo3::types::PyTuple;
 use crate::base::classes::Key;
 use crate::base::frames::Frame;
 use crate::pickling::parts::is_scalar;
-use crate::pickling::plain::Plain;
+use crate::pickling::plain::{Plain, Receiver};
 use crate::python::cells::Exclusive;
 use crate::python::errors::{exception, grouped, runtime_error};
 use crate::python::host::{Any, Host};
@@ -93,8 +93,12 @@ pub(super) fn copy<'py>(plain: Plain<'_>, value: &Any<'py>) -> PyResult<Any<'py>
 
 /// A faster [`copy`], for a result in a row of a client's search. This copy may share immutable parts
 /// with the original. Only read-only methods run for a row, so no object can store the copy.
-pub(super) fn copy_in_row<'py>(plain: Plain<'_>, value: &Any<'py>) -> PyResult<Any<'py>> {
-    match plain.copy_mutable_parts(value)? {
+pub(super) fn copy_in_row<'py>(
+    plain: Plain<'_>,
+    value: &Any<'py>,
+    receiver: Receiver,
+) -> PyResult<Any<'py>> {
+    match plain.copy_mutable_parts(value, receiver)? {
         Some(copied) => Ok(copied),
         None => copy(plain, value),
     }

@@ -26,7 +26,7 @@ IMMUTABLE_CLASSES = datetime.datetime, datetime.date, decimal.Decimal, uuid.UUID
 
 ZONED_CLASSES = datetime.datetime, datetime.time
 STANDARD_ZONES = datetime.timezone, zoneinfo.ZoneInfo
-"""The rows share a value of `ZONED_CLASSES` only if it has no zone, or one of these."""
+"""In a row, two objects share a value of `ZONED_CLASSES` only if its zone is `None` or standard."""
 
 NOT_SENT = "a SortedDict stays in its object. Send dict(it), or a list such as it.items(limit=100)"
 

@@ -17,8 +17,18 @@ const PARTS_MAX: usize = 64;
 /// The Python module that lists the immutable classes.
 const COPIES: &str = "concoord._host.runtime.copies";
 
+/// Who gets a copy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Receiver {
+    /// A method of a user, which may compute with the copy.
+    Method,
+    /// A client, for which the copy is only encoded.
+    Client,
+}
+
 pub(super) struct Copier<'a, 'py> {
     plain: Plain<'a>,
+    receiver: Receiver,
     parts_left: usize,
     /// A part that occurs twice in the value is copied once.
     copied: Vec<CopiedPart<'py>>,
@@ -30,15 +40,17 @@ struct CopiedPart<'py> {
 }
 
 impl<'a, 'py> Copier<'a, 'py> {
-    pub(super) const fn new(plain: Plain<'a>) -> Self {
-        Self { plain, parts_left: PARTS_MAX, copied: Vec::new() }
+    pub(super) const fn new(plain: Plain<'a>, receiver: Receiver) -> Self {
+        Self { plain, receiver, parts_left: PARTS_MAX, copied: Vec::new() }
     }
 
     pub(super) fn copy(&mut self, value: &Any<'py>) -> Attempt<Any<'py>> {
         if is_scalar(value) {
             return Ok(value.clone());
         }
-        check_zone(value)?;
+        if self.receiver == Receiver::Method {
+            check_zone(value)?;
+        }
         if is_immutable_of_library(value)? {
             return Ok(value.clone());
         }
