@@ -23,8 +23,6 @@ use crate::worker::Salt;
 pub enum SnapshotId {
     /// For the core: for the disk, a peer or a backup. It numbers these like its calls.
     Core(u64),
-    /// For the journal of the worker, which then deletes the calls before it.
-    Journal(u64),
     /// For a worker with other code.
     Export(u64),
 }
