@@ -6,7 +6,8 @@ commits. A share is this checkout's time divided by the other revision's time. T
 after a warm-up, and the median of the rounds is reported.
 
 The loads `transfers`, `tpcc` and `jobs` come from the benchmarks with those names. In the load
-`pages`, each call finds 20 of 20,000 orders in an index, and calls a read-only method of each.
+`pages`, each call finds 20 of 20,000 orders in an index, and calls a read-only method of each. In
+`summaries` and `comments`, one client reads the two pages of `benches/run pages --parts joins`.
 """
 
 import contextlib
@@ -17,7 +18,7 @@ from collections.abc import Callable
 from statistics import median
 from typing import NamedTuple
 
-from loads import jobs, tpcc, transfers
+from loads import jobs, pages, tpcc, transfers
 from runner import builds, servers
 from runner.builds import PYTHON, Build, path
 from runner.rounds import Figures, alternate, medians
@@ -90,6 +91,26 @@ class Setup(NamedTuple):
             cluster.ask("call", "--json", "create_all", [start, min(start + 100, count)])
         return self._bench(cluster, "paged.Customer", "--method=page", f"--names={count}")
 
+    def joins(self, page: str) -> Prepared:
+        """Create the blog, and prepare reads of a page. `page` is a method of `JoinedObjects`."""
+        import concoord
+
+        cluster = self._cluster("joined.Loader")
+        db = self.stack.enter_context(concoord.Session(cluster.bootstrap, timeout=60))
+        blog = pages.JoinedObjects(db, servers.pids(cluster), 20_000 // self.options.shrink)
+        read = getattr(blog, page)
+
+        def drive() -> int:
+            end = time.monotonic() + self.options.seconds
+            count = 0
+            while time.monotonic() < end:
+                variant = count % pages.VARIANTS
+                read(variant, f"author{variant}")
+                count += 1
+            return count
+
+        return self._prepared(cluster, drive)
+
     def jobs(self) -> Prepared:
         """Start two job workers, and prepare a round that runs a fixed number of jobs."""
         sizes = Namespace(folder=self.options.folder, workers=2, concurrency=CLIENTS // 2)
@@ -125,6 +146,8 @@ LOADS: dict[str, Callable[[Setup], Prepared]] = {
     "transfers-1m": lambda it: it.transfers(1_000_000, "--cache=128MiB"),
     "tpcc": Setup.tpcc,
     "pages": Setup.pages,
+    "summaries": lambda it: it.joins("summaries"),
+    "comments": lambda it: it.joins("comments"),
     "jobs": Setup.jobs,
     "hot-object": lambda it: it.counter("hosted.Counter"),
     "one-client": lambda it: it.counter("hosted.Counter", clients=1),
