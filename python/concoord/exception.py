@@ -278,6 +278,10 @@ class NoSuchMethodError(RefusedError, AttributeError):
     Traceback (most recent call last):
     concoord.exception.NoSuchMethodError: ...
 
+    A replica reports this error. A proxy that can tell by itself that the method is missing raises
+    a plain `AttributeError`, and sends no call. That is the case for a misspelled name with
+    `Session.get`, `concoord.connect` or `LocalObjects`. Catch `AttributeError` to handle both.
+
     Effect: The call has not run.
 
     Remedy: Check the name. If you have just added the method, install the new code with
@@ -828,6 +832,7 @@ class NonDeterministicError(ConcoordError, RuntimeError):
     concoord.exception.NonDeterministicError: ...
 
     Examples are writing a file, opening a socket, and starting a process or a thread.
+    `LocalObjects` does not refuse these actions, so test for them with a `Cluster`.
 
     Effect: The method has run up to that point. An atomic method is undone, and the changes of any
     other method stay.
