@@ -611,8 +611,9 @@ class EventsLostError(ConcoordError, LookupError):
 
     Effect: None. The reader can't get the missing events.
 
-    Remedy: Start a reader without a position, and then read the object again. To keep more events,
-    use `concoord quota --events`.
+    Remedy: Start a reader without a position, and then read the object again. If the reader was too
+    slow, keep more events with `concoord quota --events`. If the error follows a failover, look in
+    `concoord status` for a class that is not deterministic.
     """
 
 
