@@ -817,15 +817,15 @@ class ClosedError(ConcoordError, ValueError):
 
 
 class NonDeterministicError(ConcoordError, RuntimeError):
-    """A method has tried something that would have another result on each replica.
+    '''A method has tried something that would have another result on each replica.
 
     >>> from pathlib import Path
     >>> from concoord.testing import Cluster
-    >>> _ = Path("./receipts.py").write_text('''
+    >>> _ = Path("./receipts.py").write_text("""
     ... class Receipt:
     ...     def save(self):
     ...         open("./receipt.txt", "w")
-    ... ''')
+    ... """)
     >>> with Cluster(1, "receipts.Receipt") as cluster:
     ...     with concoord.connect(cluster.address) as receipt:
     ...         receipt.save()
@@ -840,7 +840,7 @@ class NonDeterministicError(ConcoordError, RuntimeError):
 
     Remedy: Do that work in the calling program, or in a job that the method starts with
     `concoord.start_job`. `concoord check` finds such code before it runs.
-    """
+    '''
 
 
 class BlockingReturn(Exception):  # noqa: N818 - the name of the first ConCoord
@@ -919,18 +919,18 @@ class UnblockingReturn(Exception):  # noqa: N818 - as above
 
 
 class RemoteError(ConcoordError):
-    """A method has raised an exception whose class this program has not imported.
+    '''A method has raised an exception whose class this program has not imported.
 
     >>> from pathlib import Path
     >>> from concoord.exception import RemoteError
     >>> from concoord.testing import Cluster
-    >>> _ = Path("./cinema.py").write_text('''
+    >>> _ = Path("./cinema.py").write_text("""
     ... class SoldOutError(ValueError):
     ...     pass
     ... class Show:
     ...     def book(self):
     ...         raise SoldOutError("no seat is free")
-    ... ''')
+    ... """)
     >>> with Cluster(1, "cinema.Show") as cluster, concoord.connect(cluster.address) as show:
     ...     try:
     ...         show.book()
@@ -946,7 +946,7 @@ class RemoteError(ConcoordError):
 
     Remedy: Import the module of the exception's class before the call, and you get that class. Or
     catch the built-in base class.
-    """
+    '''
 
     module: str
     """The module of the original class."""
