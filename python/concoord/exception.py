@@ -613,7 +613,7 @@ class EventsLostError(ConcoordError, LookupError):
 
     Remedy: Start a reader without a position, and then read the object again. If the reader was too
     slow, keep more events with `concoord quota --events`. If the error follows a failover, look in
-    `concoord status` for a class that is not deterministic.
+    `concoord status` for objects whose copies differ.
     """
 
 

@@ -76,7 +76,7 @@ struct WaitingPlan {
 struct DivergedLeadership {
     since: Duration,
     next_attempt: Duration,
-    /// Whether readers may come from another leader. Otherwise they have had this replica's events.
+    /// Whether this replica had diverged before it led, so that readers may come from another leader.
     has_taken_over: bool,
     /// The commit index when this leadership began. The old leader has run no later entry.
     inherited_index: u64,
