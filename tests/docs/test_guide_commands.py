@@ -42,7 +42,7 @@ UPGRADE = "docs/guide/upgrade.md"
 
 
 class Shell(contextlib.ExitStack):
-    """Runs commands with replaced addresses, and ends those that it has started."""
+    """Runs commands with replaced addresses, and ends the processes that it has started."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -99,7 +99,7 @@ def commands(page: str, words: str) -> list[str]:
 
 
 def assert_shows(page: str, words: str, output: str) -> None:
-    """Check the output against that of the block, in which `...` stands for any text."""
+    """Compare the output with the output on the page, where `...` stands for any text."""
     shown = block_with(page, words).partition("\n")[2].replace("/srv/shop", str(Path.cwd()))
     assert re.fullmatch(".*".join(map(re.escape, shown.split("..."))), output, re.DOTALL)
 

@@ -293,7 +293,7 @@ def in_container(hosts: Hosts, command: str, n: int = 0) -> str:
     command = re.sub(r"docker compose run --rm \S+", "concoord", command)
     command = re.sub(r"/archive|s3://BUCKET/PATH", "$ARCHIVE", command)
     command = command.replace("/data/replica", str(n)).replace("/data/", "./")
-    # In a container, the default address is that of its replica.
+    # In a container, a command's default address is the address of the container's replica.
     if "snapshot restore" in command:
         spare_port = hosts.addresses[3].split(":")[1]
         command = command.replace("-p 14001", f"-p {spare_port}")

@@ -210,8 +210,9 @@ pub(super) enum Nesting {
     /// and its result or exception are copied, so that two objects never share a mutable value.
     Inner,
     /// As `Inner`, for the call that computes one row of a client's search. The copy of its result
-    /// may share immutable values with the original, and so may those of its own inner calls. The
-    /// remaining stack is not checked, because no code of a user is on it.
+    /// may share immutable values with the original. The same holds for the results of the inner
+    /// calls that this call makes. The remaining stack is not checked, because no code of a user is
+    /// on it.
     Row,
 }
 

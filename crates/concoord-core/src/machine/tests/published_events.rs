@@ -351,7 +351,8 @@ fn lost_future_of_a_backup_is_invalid_for_each_class() {
 
 #[test]
 fn end_of_the_readers_invalidates_each_earlier_position_of_hosted_events() {
-    let (mut harness, map) = (Harness::of(hosting), map("m"));
+    let mut harness = Harness::of(hosting);
+    let map = map("m");
     let start_of_map = harness.follow(&map);
     harness.emit(&[hosted("a"), other("x")], 0);
     harness.time = 1000;

@@ -5,7 +5,8 @@
 //!   replica that starts again repeats no calls.
 //! - A leader that has diverged transfers leadership to a voter that is not known to have diverged.
 //! - If there is no such voter, the diverged leader keeps its copy. Timers of a faulty class may have
-//!   delayed those of a correct class at only some replicas, and so changed the order of its events.
+//!   delayed the timers of a correct class at only some replicas, and so changed the order of the
+//!   correct class's events.
 //!   Therefore a replica that has diverged as a follower first ends the readers of events, if any timers
 //!   were due since it loaded its state.
 
