@@ -4,6 +4,7 @@
 use concoord::Error;
 use concoord_protocol::call::Refusal;
 use concoord_protocol::host::HostFault;
+use concoord_protocol::message::Request;
 use concoord_protocol::value::Value;
 
 use crate::history::Kind;
@@ -324,6 +325,9 @@ fn slow_host_that_is_elected_during_its_pause_hands_over_again() {
         let leader = world.leader();
         let sound = 3 - slow - leader;
         world.sever(leader, sound);
+        // The clients may all wait at the sound host. A new session adds an entry nevertheless.
+        let connection = world.connection();
+        world.request(leader, connection, Request::Open);
         world.run_for(SECOND / 2);
         world.crash(leader, End::Killed);
         world.wait_for(10 * SECOND, |world| world.leads(slow));
