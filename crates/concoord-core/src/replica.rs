@@ -1214,11 +1214,10 @@ impl Replica {
     fn propose_change(&mut self) {
         let (problems, facts) = (self.health.reported(), self.base.facts());
         // A silent member may have the only usable copy, and would discard it after its removal.
-        let silent = if self.health.is_worker_stuck() || facts.awaits_upgrade() {
-            SilentMembers::Keep
-        } else {
-            SilentMembers::Remove
-        };
+        let may_need_copy = self.health.is_worker_stuck()
+            || self.verdicts.is_worker_in_doubt(facts.now())
+            || facts.awaits_upgrade();
+        let silent = if may_need_copy { SilentMembers::Keep } else { SilentMembers::Remove };
         if let Some(change) = self.membership.next_change(problems, silent, facts) {
             self.base.consensus.propose_change(&change);
         }

@@ -2,8 +2,10 @@
 //! a follower stays a member, and is *repaired*: it takes the leader's state. *Noise* makes the
 //! simulated calls nondeterministic.
 
+use concoord_protocol::call::ObjectName;
 use concoord_protocol::difference::DifferenceKind;
 use concoord_protocol::host::HostFault;
+use concoord_protocol::value::Value;
 use concoord_protocol::view::ReplicaId;
 
 use crate::sim::{
@@ -509,6 +511,32 @@ fn leader_with_a_stuck_worker_removes_no_silent_member() {
         world.partition(sound, leader);
         world.partition(sound, other);
         world.break_worker(other);
+        make_stuck(&mut world, leader);
+        world.run_for(20 * SECOND);
+        check_equal(&mut world);
+        check_members(&world, &members);
+    }
+}
+
+/// The verdict on the crashing call waits until the third replica counts as silent. So that replica
+/// becomes removable just before the leader learns that each new worker crashes.
+#[test]
+fn leader_removes_no_silent_member_right_after_a_crashing_call() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed);
+        world.hosted = true;
+        world.same_host = false;
+        world.clients_follow_leader = true;
+        cluster(&mut world, 3);
+        let client = world.client();
+        world.call(client, ObjectName::default(), "length", vec![]).unwrap();
+        let members = ids(&world);
+        let (leader, sound) = (world.leader(), world.follower());
+        let other = 3 - leader - sound;
+        world.partition(sound, leader);
+        world.partition(sound, other);
+        world.break_worker(other);
+        world.submit(client, ObjectName::default(), "append", vec![Value::Int(1)]);
         make_stuck(&mut world, leader);
         world.run_for(20 * SECOND);
         check_equal(&mut world);

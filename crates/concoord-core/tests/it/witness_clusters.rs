@@ -1,7 +1,8 @@
 //! Clusters with a witness: a member that votes and stores the log but has no object.
 
-use concoord_protocol::call::SessionId;
+use concoord_protocol::call::{ObjectName, SessionId};
 use concoord_protocol::message::{AdminRequest, AdminResponse, Answer, MemberSelector, Request};
+use concoord_protocol::value::Value;
 use concoord_protocol::view::{Role, View};
 
 use crate::sim::{
@@ -435,5 +436,27 @@ fn call_that_crashes_everywhere_is_skipped_beside_a_witness() {
             world.add_client(40);
         }
         recover_and_check(&mut world);
+    }
+}
+
+/// One of two voters with objects is too few to skip a call. So the leader must remove the silent
+/// voter, although the leader's own worker has failed.
+#[test]
+fn crashing_call_is_skipped_beside_a_witness_and_a_silent_replica() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed);
+        world.hosted = true;
+        world.same_host = false;
+        world.clients_follow_leader = true;
+        world.crash_on_poison = [0, 1].into();
+        two_replicas_and_a_witness(&mut world);
+        let client = world.client();
+        world.call(client, ObjectName::default(), "length", vec![]).unwrap();
+        let (leader, silent) = leader_and_follower(&world);
+        world.partition(silent, leader);
+        world.partition(silent, WITNESS);
+        let result = world.call(client, ObjectName::default(), "append", vec![Value::Int(-1)]);
+        assert!(result.is_err(), "{result:?}");
+        assert_eq!(world.role(leader, silent), None, "{}", world.dump());
     }
 }

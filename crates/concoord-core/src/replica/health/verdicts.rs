@@ -76,9 +76,17 @@ use crate::replica::events::{Action, Limits, NamedStep, WorkerAction};
 /// have the step after all, if only its confirmations were lost.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 
+/// How long a worker stays in doubt after it has got past a failed step. That is time for the next
+/// steps to crash further workers, if the cause is the host and not the step.
+const DOUBT_TIME: Duration = Duration::from_secs(5);
+
 #[derive(Default)]
 pub(crate) struct Verdicts {
     awaited: Option<Awaited>,
+    /// The number of the last step that has failed in this replica's worker.
+    failed_step: Option<u64>,
+    /// See [`Self::is_worker_in_doubt`].
+    doubted_until: Duration,
     /// The last failure that each member has reported.
     failures: BTreeMap<ReplicaId, FailedAttempt>,
     /// The limits that were last sent to the journal.
@@ -106,6 +114,12 @@ impl Verdicts {
         self.awaited.is_some()
     }
 
+    /// Whether a step has failed in the worker so recently that this replica does not know yet whether
+    /// new workers can rebuild its objects and keep running.
+    pub(crate) fn is_worker_in_doubt(&self, now: Duration) -> bool {
+        now < self.doubted_until
+    }
+
     /// Sends the journal's answer to [`WorkerAction::Abstain`] to the leader. The answer says either
     /// that this replica has quarantined the attempt, or that it has already run the step.
     pub(crate) fn report_abstention(report: StepReport, facts: Facts<'_>, actions: &mut Actions) {
@@ -125,6 +139,9 @@ impl Verdicts {
 
     /// Records that the worker waits for a verdict on the step with this `number`.
     pub(crate) fn await_verdict(&mut self, number: u64, report: StepReport, now: Duration) {
+        if report.culprit.is_some() {
+            self.failed_step = Some(number);
+        }
         self.awaited = Some(Awaited { number, report, since: now });
         // Make `update_limits` send the limits again, because the verdict may have arrived before the
         // journal existed.
@@ -150,7 +167,22 @@ impl Verdicts {
         actions: &mut Actions,
     ) -> Option<RecoveryAction> {
         self.forget_decided(facts);
-        self.report_attempt(facts, actions)
+        let recovery = self.report_attempt(facts, actions);
+        if self.is_passing_failed_step(facts) {
+            self.doubted_until = facts.now() + DOUBT_TIME;
+        }
+        recovery
+    }
+
+    /// Whether the worker has yet to finish a step that has failed.
+    ///
+    /// A step does not count while it has failed at too few voters for a verdict. Beside a witness,
+    /// the leader may have to remove a silent voter first, which a leader in doubt would not do.
+    fn is_passing_failed_step(&self, facts: Facts<'_>) -> bool {
+        if let Some(awaited) = &self.awaited {
+            return self.has_failed_at_majority(awaited.report.attempt, facts.view());
+        }
+        self.failed_step.is_some_and(|number| facts.machine.steps().id_of(number).is_some())
     }
 
     /// Forgets the failed and awaited attempts that no longer need a verdict.
@@ -236,8 +268,7 @@ impl Verdicts {
         let view = facts.view();
         let has_failed = |id| self.culprit_at(id, attempt).is_some();
 
-        let failed_voters = view.voters_with_objects().filter(|voter| has_failed(voter.id)).count();
-        if 2 * failed_voters <= view.voters_with_objects().count() {
+        if !self.has_failed_at_majority(attempt, view) {
             return None;
         }
 
@@ -277,6 +308,13 @@ impl Verdicts {
         let called = name_call(index, facts.machine.steps().id_of(awaited.number)?, facts);
         let step = called.unwrap_or(NamedStep { index, object: None, method: String::new() });
         Some(RecoveryAction::ProposeDuringSilence(skip.into(), step))
+    }
+
+    /// Whether most voters with objects have reported a failure of `attempt`.
+    fn has_failed_at_majority(&self, attempt: Attempt, view: &View) -> bool {
+        let voters = || view.voters_with_objects();
+        let failed = voters().filter(|voter| self.culprit_at(voter.id, attempt).is_some()).count();
+        2 * failed > voters().count()
     }
 
     /// Returns the unit at which `attempt` has failed at `member`; `None` if the member has reported no
