@@ -68,13 +68,29 @@ def importers_after_edit(project: Project, edited: str) -> list[str]:
 def test_edit_starts_few_interpreters(project: Project) -> None:
     project.write("shop.py", NOTES_IMPORTS + SHOP)
     project.output(OPEN + "cart.add(1)")
-    # The program, the check, and four workers: for the old code, for collecting the files, for the
-    # rehearsal and for the new code.
-    assert len(importers_after_edit(project, EDITED)) == 6
+    # The program, the check, and three workers: for the old code, for collecting the files, and for
+    # the new code. The last worker has also run the rehearsal.
+    assert len(importers_after_edit(project, EDITED)) == 5
 
     project.output(OPEN + "db.jobs().start('mail')")
     importers = importers_after_edit(project, SHOP)
-    assert (len(importers), sum("check_jobs" in it for it in importers)) == (7, 1)
+    assert (len(importers), sum("check_jobs" in it for it in importers)) == (6, 1)
+
+
+COUNTS_MIGRATIONS = """
+    @concoord.migration(1)
+    def count_migrations(self):
+        MIGRATED.append(self)
+        self.items = [len(MIGRATED)]
+
+MIGRATED = []
+"""
+
+
+def test_rehearsed_migration_leaves_no_trace_in_the_new_worker(project: Project) -> None:
+    project.output(OPEN + "cart.add(7)")
+    project.write("shop.py", SHOP + COUNTS_MIGRATIONS)
+    assert project.output(OPEN + "print(cart.show())") == "[1]"
 
 
 def test_check_imports_no_file_that_the_worker_has_refused(project: Project) -> None:

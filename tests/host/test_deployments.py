@@ -131,6 +131,17 @@ def test_rehearsal_reports_and_changes_nothing(ledger):
     assert ledger.get().show() == SHOWN
 
 
+def test_upgrade_after_a_rehearsal_has_its_own_code_and_the_latest_objects(ledger):
+    assert "rehearsal succeeded" in ledger.upgrade(METHOD_EDIT, INVOICE, "--rehearse")
+    ledger.get(name="later").set("total", 8)
+    ledger.upgrade(METHOD_EDIT)
+    assert ledger.get(name="later").show() == "new " + SHOWN.replace("7", "8")
+
+    assert "rehearsal succeeded" in ledger.upgrade({}, INVOICE, "--rehearse")
+    ledger.upgrade({'return f"{self.price': 'return f"newer {self.price'})
+    assert ledger.get().show() == f"newer {SHOWN}"
+
+
 def test_rollback_drops_defaults_and_counts_other_values(ledger):
     assert "since the class invoicing.Line has changed" in ledger.upgrade(NEW_FIELDS)
     assert "rehearsal succeeded" in ledger.command("--rollback", "--rehearse")

@@ -106,12 +106,26 @@ impl Migrator {
         old: Old,
         status: Rc<RefCell<MigrationStatus>>,
     ) -> Result<Self, LoadError> {
+        let tables = WorkerTables::new(old.store.clone(), old.tables.all());
+        let new = MigratedProcess::start(spec, Arc::clone(&old.migration.code), tables).await?;
+        Ok(Self::with_process(new, old, status))
+    }
+
+    /// Like [`Self::start`], with a process that has loaded the new code already.
+    pub(crate) fn with_process(
+        new: MigratedProcess,
+        old: Old,
+        status: Rc<RefCell<MigrationStatus>>,
+    ) -> Self {
         // The tables of removed classes tell which calls are parked.
         let sources = old.tables.all();
-        let tables = WorkerTables::new(old.store.clone(), sources.clone());
-        let new = MigratedProcess::start(spec, Arc::clone(&old.migration.code), tables).await?;
-        let (drafted, fitting) = Default::default();
-        Ok(Self { old, new, sources, drafted, fitting, status })
+        new.tables.replace(old.store.clone(), sources.clone());
+        Self { old, new, sources, drafted: BTreeMap::new(), fitting: BTreeMap::new(), status }
+    }
+
+    /// Whether the records of any class are migrated.
+    pub(crate) fn has_drafts(&self) -> bool {
+        !self.drafted.is_empty()
     }
 
     /// Sets the worker that exports the old objects.

@@ -8,6 +8,7 @@
 //! The requests after the commit then wait here.
 
 mod attempt;
+mod rehearsed;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
@@ -19,6 +20,7 @@ use concoord_protocol::version::Version;
 use concoord_store::Tables;
 
 use self::attempt::{Attempt, MigrationProgress, Successor};
+use self::rehearsed::RehearsedProcess;
 use crate::hosting::monitor::Monitor;
 use crate::hosting::record_service::WorkerTables;
 use crate::hosting::worker::Worker;
@@ -35,6 +37,7 @@ pub(crate) struct WorkerSwitch {
     /// `None` if the replica has no hosted classes, or no code yet.
     current: Option<Rc<Worker>>,
     next: Option<NextWorker>,
+    rehearsed: RehearsedProcess,
     /// A commit whose migration has not ended, and all requests after it.
     waiting: VecDeque<WorkerAction>,
 }
@@ -66,7 +69,16 @@ impl WorkerSwitch {
             worker.tables().replace(store.clone(), Tables::new());
         }
         let current = worker.map(Rc::new);
-        Self { spec, store, inbox, monitor, current, next: None, waiting: VecDeque::new() }
+        Self {
+            spec,
+            store,
+            inbox,
+            monitor,
+            current,
+            next: None,
+            rehearsed: RehearsedProcess::default(),
+            waiting: VecDeque::new(),
+        }
     }
 
     pub(crate) const fn spec(&self) -> &WorkerSpec {
@@ -205,6 +217,7 @@ impl WorkerSwitch {
             converted: conversion.as_ref().map(|it| it.tables.clone()),
             first_checkpoint: self.current.as_ref().map_or(0, |it| it.checkpoints().requested),
             migration,
+            rehearsed: self.rehearsed.clone(),
             progress: Rc::clone(&progress),
             status: Rc::clone(&self.monitor.migration),
         };

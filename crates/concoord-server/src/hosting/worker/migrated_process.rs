@@ -49,6 +49,10 @@ impl MigratedProcess {
         Ok(Self { process, code, tables, dump: None })
     }
 
+    pub(crate) fn code(&self) -> &Code {
+        &self.code
+    }
+
     /// Continues with these tables.
     pub(crate) async fn open(&mut self, tables: Tables) -> Result<(), LoadError> {
         self.tables.replace(self.tables.store(), tables);

@@ -12,6 +12,7 @@ use concoord_protocol::code::{Code, Migration};
 use concoord_protocol::version::Version;
 use tokio::time::sleep;
 
+use super::rehearsed::RehearsedProcess;
 use crate::hosting::local_code::conversion_exporter;
 use crate::hosting::migration::{Migrator, Old, check_removed};
 use crate::hosting::record_service::WorkerTables;
@@ -76,6 +77,7 @@ pub(super) struct Attempt {
     /// The checkpoint of that worker at which the upgrade began.
     pub(super) first_checkpoint: u64,
     pub(super) migration: Migration,
+    pub(super) rehearsed: RehearsedProcess,
     pub(super) progress: Rc<MigrationProgress>,
     pub(super) status: Rc<RefCell<MigrationStatus>>,
 }
@@ -150,6 +152,12 @@ impl Attempt {
             migrator.catch_up().await?;
             migrator.finish().await?;
             self.inbox.post(Event::Prepared(migration.id, Ok(spared.clone())));
+            if migration.options.is_rehearsal && self.converted.is_none() && !migrator.has_drafts()
+            {
+                self.rehearsed.keep(migrator.into_process());
+                // A rehearsal has no commit. Its abort ends this task.
+                return std::future::pending().await;
+            }
             while progress.committed.get().is_none() {
                 sleep(POLL_INTERVAL).await;
             }
@@ -167,7 +175,11 @@ impl Attempt {
             (self.store.clone(), self.worker.clone(), self.migration.clone());
         let tables = WorkerTables::new(store.clone(), tables.collect());
         let old = Old { store, tables, worker, migration, version };
-        Migrator::start(&self.spec, old, Rc::clone(&self.status)).await
+        let status = Rc::clone(&self.status);
+        match self.rehearsed.take(&self.migration.code) {
+            Some(process) => Ok(Migrator::with_process(process, old, status)),
+            None => Migrator::start(&self.spec, old, status).await,
+        }
     }
 
     /// Starts the new worker, and a process that exports the `tables` in place of the old worker.

@@ -1,0 +1,46 @@
+//! Keeps the process of a rehearsal for the upgrade that follows.
+//!
+//! `concoord.open` rehearses each upgrade just before it performs the upgrade. A second process would
+//! import the same code again, which can take seconds.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use concoord_protocol::code::Code;
+use tokio::time::sleep;
+
+use crate::hosting::worker::MigratedProcess;
+use crate::task::Task;
+
+/// How long the process waits for the upgrade. An operator may rehearse without upgrading.
+const KEPT_FOR: Duration = Duration::from_mins(1);
+
+/// The process of the last rehearsal, if that process has migrated no record. The migrations of a user
+/// may change variables of their module, so a process that has run them is not kept.
+#[derive(Clone, Default)]
+pub(super) struct RehearsedProcess(Rc<RefCell<Option<Kept>>>);
+
+struct Kept {
+    process: MigratedProcess,
+    _expiry: Task,
+}
+
+impl RehearsedProcess {
+    /// Keeps a process for [`KEPT_FOR`], and then ends the process.
+    pub(super) fn keep(&self, process: MigratedProcess) {
+        let place = Rc::downgrade(&self.0);
+        let expiry = Task::spawn(async move {
+            sleep(KEPT_FOR).await;
+            if let Some(place) = place.upgrade() {
+                place.take();
+            }
+        });
+        self.0.replace(Some(Kept { process, _expiry: expiry }));
+    }
+
+    /// Returns the kept process if it has loaded `code`. Ends a process with other code.
+    pub(super) fn take(&self, code: &Code) -> Option<MigratedProcess> {
+        self.0.take().map(|kept| kept.process).filter(|process| process.code() == code)
+    }
+}
