@@ -1215,7 +1215,7 @@ impl Replica {
         let (problems, facts) = (self.health.reported(), self.base.facts());
         // A silent member may have the only usable copy, and would discard it after its removal.
         let may_need_copy = self.health.is_worker_stuck()
-            || self.verdicts.is_worker_in_doubt(facts.now())
+            || self.verdicts.is_worker_in_doubt(facts)
             || facts.awaits_upgrade();
         let silent = if may_need_copy { SilentMembers::Keep } else { SilentMembers::Remove };
         if let Some(change) = self.membership.next_change(problems, silent, facts) {

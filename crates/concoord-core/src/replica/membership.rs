@@ -39,8 +39,9 @@
 //! - whose address now belongs to a new replica, which asks to join and answers there;
 //! - that was silent for the dead timeout. Durable members are exempt, unless the leader was
 //!   started with `--dead-timeout`. A silent voter is removed only if there are at least three
-//!   voters, and a majority of them is responsive. A leader whose worker is stuck, or has just
-//!   failed at a step, removes no silent member with objects, since it may need that member's copy.
+//!   voters, and a majority of them is responsive. A leader whose worker is stuck, or is in doubt
+//!   after a failed step (`health::verdicts`), removes no silent member with objects, since it may
+//!   need that member's copy.
 //!
 //! A leader never proposes its own removal: it transfers leadership first. A proposed removal can't
 //! be withdrawn. If a silent member returns, its own vote may commit its removal. If another voter

@@ -545,6 +545,26 @@ fn leader_removes_no_silent_member_right_after_a_crashing_call() {
 }
 
 #[test]
+fn leader_removes_a_silent_member_once_its_worker_has_survived_a_crashing_call() {
+    for seed in seeds(10) {
+        let mut world = World::new(seed);
+        world.hosted = true;
+        world.same_host = false;
+        world.clients_follow_leader = true;
+        world.crash_on_poison = [0, 1, 2].into();
+        cluster(&mut world, 3);
+        let client = world.client();
+        world.call(client, ObjectName::default(), "length", vec![]).unwrap();
+        let (leader, silent) = (world.leader(), world.follower());
+        world.crash(silent, End::Killed);
+        world.call(client, ObjectName::default(), "append", vec![Value::Int(-1)]).unwrap_err();
+        let members = |world: &World| world.view_of(leader).unwrap().members.iter().count();
+        assert_eq!(members(&world), 3);
+        world.wait_for(10 * SECOND, |world| members(world) == 2);
+    }
+}
+
+#[test]
 fn planned_stop_of_the_leader_first_repairs_the_followers() {
     let mut repaired = 0;
     for seed in 0..8 {

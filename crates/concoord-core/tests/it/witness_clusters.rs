@@ -1,6 +1,7 @@
 //! Clusters with a witness: a member that votes and stores the log but has no object.
 
-use concoord_protocol::call::{ObjectName, SessionId};
+use concoord::Error;
+use concoord_protocol::call::{ObjectName, Refusal, SessionId};
 use concoord_protocol::message::{AdminRequest, AdminResponse, Answer, MemberSelector, Request};
 use concoord_protocol::value::Value;
 use concoord_protocol::view::{Role, View};
@@ -456,7 +457,7 @@ fn crashing_call_is_skipped_beside_a_witness_and_a_silent_replica() {
         world.partition(silent, leader);
         world.partition(silent, WITNESS);
         let result = world.call(client, ObjectName::default(), "append", vec![Value::Int(-1)]);
-        assert!(result.is_err(), "{result:?}");
+        assert!(matches!(result, Err(Error::Refusal(Refusal::ObjectCrashed))), "{result:?}");
         assert_eq!(world.role(leader, silent), None, "{}", world.dump());
     }
 }

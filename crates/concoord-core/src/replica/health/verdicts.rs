@@ -116,8 +116,8 @@ impl Verdicts {
 
     /// Whether a step has failed in the worker so recently that this replica does not know yet whether
     /// new workers can rebuild its objects and keep running.
-    pub(crate) fn is_worker_in_doubt(&self, now: Duration) -> bool {
-        now < self.doubted_until
+    pub(crate) fn is_worker_in_doubt(&self, facts: Facts<'_>) -> bool {
+        self.is_at_failed_step(facts) || facts.now() < self.doubted_until
     }
 
     /// Sends the journal's answer to [`WorkerAction::Abstain`] to the leader. The answer says either
@@ -168,7 +168,7 @@ impl Verdicts {
     ) -> Option<RecoveryAction> {
         self.forget_decided(facts);
         let recovery = self.report_attempt(facts, actions);
-        if self.is_passing_failed_step(facts) {
+        if self.is_at_failed_step(facts) {
             self.doubted_until = facts.now() + DOUBT_TIME;
         }
         recovery
@@ -178,7 +178,7 @@ impl Verdicts {
     ///
     /// A step does not count while it has failed at too few voters for a verdict. Beside a witness,
     /// the leader may have to remove a silent voter first, which a leader in doubt would not do.
-    fn is_passing_failed_step(&self, facts: Facts<'_>) -> bool {
+    fn is_at_failed_step(&self, facts: Facts<'_>) -> bool {
         if let Some(awaited) = &self.awaited {
             return self.has_failed_at_majority(awaited.report.attempt, facts.view());
         }
