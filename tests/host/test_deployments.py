@@ -1,6 +1,8 @@
 """Which classes an upgrade migrates, rehearsals, and rollbacks."""
 
 import json
+import os
+import signal
 
 import pytest
 from invoicing import Price
@@ -8,6 +10,8 @@ from support import frames
 from support.cluster import DURABLE, NEVER_ALONE, Cluster
 from support.frames import WorkerProcess
 from support.paths import CLASSES
+from support.processes import children_of, runs
+from support.waiting import until
 
 import concoord
 from concoord.proxy.jobs import Jobs
@@ -140,6 +144,16 @@ def test_upgrade_after_a_rehearsal_has_its_own_code_and_the_latest_objects(ledge
     assert "rehearsal succeeded" in ledger.upgrade({}, INVOICE, "--rehearse")
     ledger.upgrade({'return f"{self.price': 'return f"newer {self.price'})
     assert ledger.get().show() == f"newer {SHOWN}"
+
+
+def test_upgrade_succeeds_if_the_process_of_its_rehearsal_has_died(ledger):
+    replica = ledger.replicas[0].pid
+    workers = set(children_of(replica))
+    assert "rehearsal succeeded" in ledger.upgrade(METHOD_EDIT, INVOICE, "--rehearse")
+    (kept,) = set(children_of(replica)) - workers
+    os.kill(kept, signal.SIGKILL)
+    until(lambda: not runs(kept))
+    assert "upgraded invoicing.Invoice" in ledger.upgrade(METHOD_EDIT)
 
 
 def test_rollback_drops_defaults_and_counts_other_values(ledger):

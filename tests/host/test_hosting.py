@@ -208,7 +208,7 @@ def test_timers_fire_without_calls_and_survive_the_leader(cluster: Cluster) -> N
 
 def test_endless_call_does_not_block_elections_and_is_skipped(cluster: Cluster) -> None:
     cluster.start("faulty.Faulty", 3, "--apply-timeout", "1h")
-    with Faulty(cluster.bootstrap, timeout=300) as c, ThreadPoolExecutor() as pool:
+    with Faulty(cluster.bootstrap, timeout=120) as c, ThreadPoolExecutor() as pool:
         assert c.step() == 1
         endless = pool.submit(c.loop_forever)
         until(lambda: cluster.status(1)["members"][0]["committed"] > cluster_applied(cluster))

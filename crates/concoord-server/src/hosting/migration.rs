@@ -123,7 +123,7 @@ impl Migrator {
         Self { old, new, sources, drafted: BTreeMap::new(), fitting: BTreeMap::new(), status }
     }
 
-    /// Whether the records of any class are migrated.
+    /// Whether any class has needed a migration.
     pub(crate) fn has_drafts(&self) -> bool {
         !self.drafted.is_empty()
     }

@@ -53,6 +53,10 @@ impl MigratedProcess {
         &self.code
     }
 
+    pub(crate) fn is_running(&mut self) -> bool {
+        matches!(self.process.child.try_wait(), Ok(None))
+    }
+
     /// Continues with these tables.
     pub(crate) async fn open(&mut self, tables: Tables) -> Result<(), LoadError> {
         self.tables.replace(self.tables.store(), tables);

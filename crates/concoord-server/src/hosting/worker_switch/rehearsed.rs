@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use concoord_protocol::code::Code;
+use concoord_store::Tables;
 use tokio::time::sleep;
 
 use crate::hosting::worker::MigratedProcess;
@@ -16,7 +17,7 @@ use crate::task::Task;
 /// How long the process waits for the upgrade. An operator may rehearse without upgrading.
 const KEPT_FOR: Duration = Duration::from_mins(1);
 
-/// The process of the last rehearsal, if that process has migrated no record. The migrations of a user
+/// The process of the last rehearsal, if no class has needed a migration. The migrations of a user
 /// may change variables of their module, so a process that has run them is not kept.
 #[derive(Clone, Default)]
 pub(super) struct RehearsedProcess(Rc<RefCell<Option<Kept>>>);
@@ -29,6 +30,8 @@ struct Kept {
 impl RehearsedProcess {
     /// Keeps a process for [`KEPT_FOR`], and then ends the process.
     pub(super) fn keep(&self, process: MigratedProcess) {
+        // The store can't delete a replaced table while any process has it.
+        process.tables.replace(process.tables.store(), Tables::new());
         let place = Rc::downgrade(&self.0);
         let expiry = Task::spawn(async move {
             sleep(KEPT_FOR).await;
@@ -39,8 +42,9 @@ impl RehearsedProcess {
         self.0.replace(Some(Kept { process, _expiry: expiry }));
     }
 
-    /// Returns the kept process if it has loaded `code`. Ends a process with other code.
+    /// Returns the kept process if it has loaded `code`, and still runs. Ends a process with other code.
     pub(super) fn take(&self, code: &Code) -> Option<MigratedProcess> {
-        self.0.take().map(|kept| kept.process).filter(|process| process.code() == code)
+        let mut process = self.0.take()?.process;
+        if process.code() == code && process.is_running() { Some(process) } else { None }
     }
 }
