@@ -46,6 +46,12 @@ SPECIAL_METHODS = {
         *("enter", "exit", "getitem", "iter", "len", "next"),
     )
 }
+BLOCK_INTERNALS = {
+    *("NOUN", "NO_RESULT", "await_room", "catch_up", "catch_up_awaited", "convert_last_result"),
+    *("join", "join_awaited", "keep_last_result"),
+}
+"""What other modules of the package use of a `Batch` or a `Transaction`. No page names these."""
+
 POSITIONAL = Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD
 VARIADIC = Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD
 
@@ -247,6 +253,8 @@ def _exports() -> Iterator[str]:
 def _members(cls: type) -> list[str]:
     bases = [base for base in cls.__mro__ if base is cls or base.__module__.startswith("concoord")]
     names = {name for base in bases for name in [*vars(base), *inspect.get_annotations(base)]}
+    if cls.__name__ in ("Batch", "Transaction"):
+        names -= BLOCK_INTERNALS
     return sorted(name for name in names if name in SPECIAL_METHODS or not name.startswith("_"))
 
 

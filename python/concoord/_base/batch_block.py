@@ -74,11 +74,13 @@ class BatchBlock(Block):
         "decide by a result, make the call before the block, or decide in a method"
     )
 
+    results: list[Any]
+    """The result or the exception of each call that has ended, in the order of the calls."""
+
     def __init__(self) -> None:
         """Start without calls."""
         super().__init__()
-        self.results: list[Any] = []
-        """The result or the exception of each call that has ended, in the order of the calls."""
+        self.results = []
         self._count = 0
         self._unsent: list[Callable[[Any], Any] | None] = []
         """For each call of the unsent piece: the function that converts its result, if any."""
