@@ -557,9 +557,13 @@ fn leader_removes_a_silent_member_once_its_worker_has_survived_a_crashing_call()
         world.call(client, ObjectName::default(), "length", vec![]).unwrap();
         let (leader, silent) = (world.leader(), world.follower());
         world.crash(silent, End::Killed);
-        world.call(client, ObjectName::default(), "append", vec![Value::Int(-1)]).unwrap_err();
         let members = |world: &World| world.view_of(leader).unwrap().members.iter().count();
-        assert_eq!(members(&world), 3);
+        // The second crash renews the five seconds for which the leader keeps the silent member.
+        for _ in 0..2 {
+            world.call(client, ObjectName::default(), "append", vec![Value::Int(-1)]).unwrap_err();
+            world.run_for(4 * SECOND);
+            assert_eq!(members(&world), 3, "seed {seed}");
+        }
         world.wait_for(10 * SECOND, |world| members(world) == 2);
     }
 }

@@ -167,11 +167,14 @@ impl Verdicts {
         actions: &mut Actions,
     ) -> Option<RecoveryAction> {
         self.forget_decided(facts);
-        let recovery = self.report_attempt(facts, actions);
+        self.renew_doubt(facts);
+        self.report_attempt(facts, actions)
+    }
+
+    fn renew_doubt(&mut self, facts: Facts<'_>) {
         if self.is_at_failed_step(facts) {
             self.doubted_until = facts.now() + DOUBT_TIME;
         }
-        recovery
     }
 
     /// Whether the worker has yet to finish a step that has failed.
@@ -239,6 +242,7 @@ impl Verdicts {
             // The step has failed at the member, and has not run at this replica.
             Some(culprit) if facts.machine.last_run() < attempt.step => {
                 self.failures.insert(by, FailedAttempt { attempt, culprit });
+                self.renew_doubt(facts);
                 if !facts.is_serving_leader() {
                     return None;
                 }
