@@ -135,25 +135,46 @@ def test_rehearsal_reports_and_changes_nothing(ledger):
     assert ledger.get().show() == SHOWN
 
 
-def test_upgrade_after_a_rehearsal_has_its_own_code_and_the_latest_objects(ledger):
-    assert "rehearsal succeeded" in ledger.upgrade(METHOD_EDIT, INVOICE, "--rehearse")
-    ledger.get(name="later").set("total", 8)
-    ledger.upgrade(METHOD_EDIT)
-    assert ledger.get(name="later").show() == "new " + SHOWN.replace("7", "8")
+def test_cluster_imports_the_code_again_after_a_rehearsal(ledger):
+    setting = ledger.folder / "setting"
+    edits = {
+        "class State": f"SETTING = open({str(setting)!r}).read()\n\nclass State",
+        'return f"{self.price': 'return f"{SETTING} {self.price',
+    }
+    setting.write_text("first")
+    assert "rehearsal succeeded" in ledger.upgrade(edits, INVOICE, "--rehearse")
+    setting.write_text("second")
+    ledger.upgrade(edits)
+    assert ledger.get().show() == f"second {SHOWN}"
 
-    assert "rehearsal succeeded" in ledger.upgrade({}, INVOICE, "--rehearse")
-    ledger.upgrade({'return f"{self.price': 'return f"newer {self.price'})
-    assert ledger.get().show() == f"newer {SHOWN}"
+
+@pytest.fixture
+def alone(tmp_path):
+    """The replica of a folder, which keeps the process of a rehearsal."""
+    with Ledger(write(tmp_path, {}), DURABLE, "--alone") as ledger:
+        ledger.start(INVOICE, 1)
+        yield ledger
 
 
-def test_upgrade_succeeds_if_the_process_of_its_rehearsal_has_died(ledger):
-    replica = ledger.replicas[0].pid
+def test_upgrade_after_a_rehearsal_has_its_own_code_and_the_latest_objects(alone):
+    assert "rehearsal succeeded" in alone.upgrade(METHOD_EDIT, INVOICE, "--rehearse")
+    alone.get(name="later").set("total", 8)
+    alone.upgrade(METHOD_EDIT)
+    assert alone.get(name="later").show() == "new " + SHOWN.replace("7", "8")
+
+    assert "rehearsal succeeded" in alone.upgrade({}, INVOICE, "--rehearse")
+    alone.upgrade({'return f"{self.price': 'return f"newer {self.price'})
+    assert alone.get().show() == f"newer {SHOWN}"
+
+
+def test_upgrade_succeeds_if_the_process_of_its_rehearsal_has_died(alone):
+    replica = alone.replicas[0].pid
     workers = set(children_of(replica))
-    assert "rehearsal succeeded" in ledger.upgrade(METHOD_EDIT, INVOICE, "--rehearse")
+    assert "rehearsal succeeded" in alone.upgrade(METHOD_EDIT, INVOICE, "--rehearse")
     (kept,) = set(children_of(replica)) - workers
     os.kill(kept, signal.SIGKILL)
     until(lambda: not runs(kept))
-    assert "upgraded invoicing.Invoice" in ledger.upgrade(METHOD_EDIT)
+    assert "upgraded invoicing.Invoice" in alone.upgrade(METHOD_EDIT)
 
 
 def test_rollback_drops_defaults_and_counts_other_values(ledger):

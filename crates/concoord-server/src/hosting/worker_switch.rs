@@ -37,7 +37,8 @@ pub(crate) struct WorkerSwitch {
     /// `None` if the replica has no hosted classes, or no code yet.
     current: Option<Rc<Worker>>,
     next: Option<NextWorker>,
-    rehearsed: RehearsedProcess,
+    /// `None` if this replica keeps no process of a rehearsal.
+    rehearsed: Option<RehearsedProcess>,
     /// A commit whose migration has not ended, and all requests after it.
     waiting: VecDeque<WorkerAction>,
 }
@@ -76,9 +77,14 @@ impl WorkerSwitch {
             monitor,
             current,
             next: None,
-            rehearsed: RehearsedProcess::default(),
+            rehearsed: None,
             waiting: VecDeque::new(),
         }
+    }
+
+    /// Lets the process of a rehearsal serve the upgrade that follows.
+    pub(crate) fn keep_rehearsed_processes(&mut self) {
+        self.rehearsed = Some(RehearsedProcess::default());
     }
 
     pub(crate) const fn spec(&self) -> &WorkerSpec {

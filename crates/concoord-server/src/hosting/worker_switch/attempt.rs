@@ -77,7 +77,7 @@ pub(super) struct Attempt {
     /// The checkpoint of that worker at which the upgrade began.
     pub(super) first_checkpoint: u64,
     pub(super) migration: Migration,
-    pub(super) rehearsed: RehearsedProcess,
+    pub(super) rehearsed: Option<RehearsedProcess>,
     pub(super) progress: Rc<MigrationProgress>,
     pub(super) status: Rc<RefCell<MigrationStatus>>,
 }
@@ -152,9 +152,12 @@ impl Attempt {
             migrator.catch_up().await?;
             migrator.finish().await?;
             self.inbox.post(Event::Prepared(migration.id, Ok(spared.clone())));
-            if migration.options.is_rehearsal && self.converted.is_none() && !migrator.has_drafts()
+            if let Some(rehearsed) = &self.rehearsed
+                && migration.options.is_rehearsal
+                && self.converted.is_none()
+                && !migrator.has_drafts()
             {
-                self.rehearsed.keep(migrator.into_process());
+                rehearsed.keep(migrator.into_process());
                 // A rehearsal has no commit. Its abort ends this task.
                 return std::future::pending().await;
             }
@@ -176,7 +179,9 @@ impl Attempt {
         let tables = WorkerTables::new(store.clone(), tables.collect());
         let old = Old { store, tables, worker, migration, version };
         let status = Rc::clone(&self.status);
-        match self.rehearsed.take(&self.migration.code) {
+        let kept = self.rehearsed.as_ref().and_then(|it| it.take(&self.migration.code));
+        // Each `open` begins with a rehearsal, and must import the modules anew.
+        match kept.filter(|_| !self.migration.options.is_rehearsal) {
             Some(process) => Ok(Migrator::with_process(process, old, status)),
             None => Migrator::start(&self.spec, old, status).await,
         }

@@ -2,6 +2,10 @@
 //!
 //! `concoord.open` rehearses each upgrade just before it performs the upgrade. A second process would
 //! import the same code again, which can take seconds.
+//!
+//! Only the replica of a folder keeps the process. In a cluster, an operator may change the hosts
+//! between a rehearsal and the upgrade, and a replica that has restarted would import at another time
+//! than the others.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,7 +18,7 @@ use tokio::time::sleep;
 use crate::hosting::worker::MigratedProcess;
 use crate::task::Task;
 
-/// How long the process waits for the upgrade. An operator may rehearse without upgrading.
+/// How long the process waits for the upgrade. No upgrade follows a dry run.
 const KEPT_FOR: Duration = Duration::from_mins(1);
 
 /// The process of the last rehearsal, if no class has needed a migration. The migrations of a user

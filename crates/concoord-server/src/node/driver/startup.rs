@@ -93,7 +93,11 @@ impl Driver {
         let fencing = config.fence.clone().map(fence);
         let names = config.join_names.clone();
         let lookup = names.map(|names| Task::spawn(look_up(names, handle, inbox.clone())));
-        let workers = WorkerSwitch::new(spec, shared, inbox.clone(), worker, Rc::clone(&monitor));
+        let mut workers =
+            WorkerSwitch::new(spec, shared, inbox.clone(), worker, Rc::clone(&monitor));
+        if config.stays_alone {
+            workers.keep_rehearsed_processes();
+        }
         Ok(Self {
             replica,
             clients,
