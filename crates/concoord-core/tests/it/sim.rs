@@ -112,7 +112,7 @@ pub(crate) const ALWAYS: [&str; 17] = [
 ];
 
 /// Additional events with disks.
-pub(crate) const DURABLE: [&str; 11] = [
+pub(crate) const DURABLE: [&str; 10] = [
     "answered after a majority persisted",
     "damage refused",
     "disk error",
@@ -122,7 +122,6 @@ pub(crate) const DURABLE: [&str; 11] = [
     "power lost",
     "record replayed",
     "recovered",
-    "snapshot saved",
     "torn tail truncated",
 ];
 

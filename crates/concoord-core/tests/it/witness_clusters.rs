@@ -16,6 +16,10 @@ use crate::world::disk::End;
 /// Nodes 0 and 1 have the object; node 2 is the witness.
 const WITNESS: usize = 2;
 
+/// Additional events with a durable witness. Only a witness saves snapshots: the other replicas store
+/// checkpoints.
+const DURABLE_WITNESS: [&str; 2] = ["snapshot saved", "witness elected"];
+
 fn two_replicas_and_a_witness(world: &mut World) {
     world.witnesses.insert(WITNESS);
     cluster(world, 3);
@@ -52,7 +56,7 @@ fn calls_survive_faults_beside_a_witness() {
 /// The members have disks. Each disk may be lost as long as the others have its data.
 #[test]
 fn durable_calls_survive_faults_beside_a_witness() {
-    let expected = all(&[&ALWAYS, &DURABLE, &["witness elected"]]);
+    let expected = all(&[&ALWAYS, &DURABLE, &DURABLE_WITNESS]);
     for_seeds("durable_calls_survive_faults_beside_a_witness", &expected, durable_faults);
 }
 
@@ -94,7 +98,7 @@ fn durable_faults(seed: u64) -> World {
 /// Calls survive faults while members join and leave, witnesses included.
 #[test]
 fn members_come_and_go_beside_a_witness() {
-    let mut expected = all(&[&ALWAYS, &DURABLE, &["witness elected", "removed for silence"]]);
+    let mut expected = all(&[&ALWAYS, &DURABLE, &DURABLE_WITNESS, &["removed for silence"]]);
     // Here fewer than one seed in a hundred has this event. The other durable simulations need it.
     expected.retain(|event| *event != "leadership transferred for a slow disk");
     let run = members_change_beside_a_witness;
