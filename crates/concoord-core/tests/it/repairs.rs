@@ -557,7 +557,7 @@ fn leader_removes_a_silent_member_once_its_worker_has_survived_a_crashing_call()
         world.call(client, ObjectName::default(), "length", vec![]).unwrap();
         let (leader, silent) = (world.leader(), world.follower());
         world.crash(silent, End::Killed);
-        let members = |world: &World| world.view_of(leader).unwrap().members.iter().count();
+        let members = |world: &World| world.view_of(leader).unwrap().members.len();
         // The second crash renews the five seconds for which the leader keeps the silent member.
         for _ in 0..2 {
             world.call(client, ObjectName::default(), "append", vec![Value::Int(-1)]).unwrap_err();
