@@ -180,7 +180,7 @@ impl Attempt {
         let old = Old { store, tables, worker, migration, version };
         let status = Rc::clone(&self.status);
         let kept = self.rehearsed.as_ref().and_then(|it| it.take(&self.migration.code));
-        // Each `open` begins with a rehearsal, and must import the modules anew.
+        // A rehearsal never reuses the process: each `open` begins with one, and must import anew.
         match kept.filter(|_| !self.migration.options.is_rehearsal) {
             Some(process) => Ok(Migrator::with_process(process, old, status)),
             None => Migrator::start(&self.spec, old, status).await,
