@@ -157,16 +157,23 @@ def test_backup_is_migrated_to_a_newer_class(site: Site) -> None:
 
 
 @pytest.mark.long
-def test_backup_whose_own_code_does_not_run_is_not_read_by_position_unasked(site: Site) -> None:
-    def source(fields: str) -> str:
-        point = f"import collections\nPoint = collections.namedtuple('Point', '{fields}')\n"
-        methods = with_method("draw(self)", "self.point = Point(x=1, y=2)")
-        return point + with_method("x(self)", "return self.point.x", source=methods)
+@pytest.mark.parametrize("has_outline", [True, False])
+def test_backup_whose_own_code_does_not_run_is_not_read_by_position_unasked(
+    site: Site, *, has_outline: bool
+) -> None:
+    def write(number: int, fields: str, last_line: str = "") -> None:
+        shapes = f"import collections\nPoint = collections.namedtuple('Point', '{fields}')\n"
+        site.write(number, shapes, "shapes.py")
+        # A module that only a method imports gets no outline, the stored list of its fields.
+        first_line = "import shapes\n" if has_outline else ""
+        methods = with_method("draw(self)", "import shapes; self.point = shapes.Point(x=1, y=2)")
+        methods = with_method("x(self)", "return self.point.x", source=methods)
+        site.write(number, first_line + methods + last_line)
 
     # Only this Python runs the old code.
     site.write("", f'#!/bin/sh\nIS_OLD=1 exec {sys.executable} "$@"\n', "python")
     (old_python := site.folder / "python").chmod(0o755)
-    site.write(0, source("x y") + "os.environ['IS_OLD']\n")
+    write(0, "x y", "os.environ['IS_OLD']\n")
     site.start(0, "-o", "ledger.Ledger", f"--python={old_python}")
     with concoord.connect(site.address()) as ledger:
         ledger.draw()
@@ -175,7 +182,12 @@ def test_backup_whose_own_code_does_not_run_is_not_read_by_position_unasked(site
 
     restore = ("snapshot", "restore", "../backup", "-o", "ledger.Ledger")
     for number in 1, 2, 3:
-        site.write(number, source("y x"))
+        write(number, "y x")
+    if has_outline:
+        site.start(1, words=restore)
+        with concoord.connect(site.address(1)) as outlined:
+            assert outlined.x() == 1
+        return
     assert site.launch(1, words=restore).wait(60) == 1
     for part in "KeyError: 'IS_OLD'", "--python OLD", "--by-position":
         assert part in site.log(1)
