@@ -531,7 +531,8 @@ fn leader_removes_no_silent_member_right_after_a_crashing_call() {
         let client = world.client();
         world.call(client, ObjectName::default(), "length", vec![]).unwrap();
         let members = ids(&world);
-        let (leader, sound) = (world.leader(), world.follower());
+        let leader = world.leader();
+        let sound = world.follower();
         let other = 3 - leader - sound;
         world.partition(sound, leader);
         world.partition(sound, other);
@@ -555,7 +556,8 @@ fn leader_removes_a_silent_member_once_its_worker_has_survived_a_crashing_call()
         cluster(&mut world, 3);
         let client = world.client();
         world.call(client, ObjectName::default(), "length", vec![]).unwrap();
-        let (leader, silent) = (world.leader(), world.follower());
+        let leader = world.leader();
+        let silent = world.follower();
         world.crash(silent, End::Killed);
         let members = |world: &World| world.view_of(leader).unwrap().members.len();
         // The second crash renews the five seconds for which the leader keeps the silent member.

@@ -181,10 +181,12 @@ impl Attempt {
         let status = Rc::clone(&self.status);
         let kept = self.rehearsed.as_ref().and_then(|it| it.take(&self.migration.code));
         // A rehearsal never reuses the process: each `open` begins with one, and must import anew.
-        match kept.filter(|_| !self.migration.options.is_rehearsal) {
-            Some(process) => Ok(Migrator::with_process(process, old, status)),
-            None => Migrator::start(&self.spec, old, status).await,
+        if let Some(process) = kept
+            && !self.migration.options.is_rehearsal
+        {
+            return Ok(Migrator::with_process(process, old, status));
         }
+        Migrator::start(&self.spec, old, status).await
     }
 
     /// Starts the new worker, and a process that exports the `tables` in place of the old worker.
