@@ -8,7 +8,7 @@ use concoord_core::planted::plant;
 use concoord_protocol::view::Role;
 
 use crate::event_faults::event_faults;
-use crate::regressions::{hidden_removal, lagging_quorum};
+use crate::regressions::{catch_up_while_checkpoints_fail, hidden_removal, lagging_quorum};
 use crate::repairs::differences_under_faults;
 use crate::sessions::cut_off_follower;
 use crate::sim::{
@@ -26,6 +26,7 @@ const SEEDS: u64 = 600;
 
 // Fragments of the panic messages of the checks.
 const APPLIED_TWICE: &str = "was appended twice";
+const RECORDED_TWICE: &str = "is recorded again";
 const LOST_WRITE: &str = "was acknowledged at";
 const STALE_READ: &str = "was seen before";
 const REPLICAS_DIFFER: &str = "differ";
@@ -122,7 +123,7 @@ fn term_lost_in_a_restart_is_found() {
 
 #[test]
 fn repeated_call_that_runs_again_is_found() {
-    is_found("no-dedupe", &[APPLIED_TWICE, LOST_WRITE], faults);
+    is_found("no-dedupe", &[APPLIED_TWICE, RECORDED_TWICE, LOST_WRITE], faults);
 }
 
 #[test]
@@ -245,7 +246,9 @@ fn a_witness_that_drops_needed_log_is_found() {
 
 #[test]
 fn two_snapshots_saved_at_once_are_found() {
-    is_found("two-saves", &["two snapshots are saved at once"], durable);
+    // Only a witness saves snapshots.
+    let run = crate::witness_clusters::durable_faults;
+    is_found("two-saves", &["two snapshots are saved at once"], run);
 }
 
 #[test]
@@ -265,13 +268,11 @@ fn going_solo_after_a_missed_removal_is_found() {
 
 #[test]
 fn a_missing_fallback_snapshot_is_found() {
-    is_found("no-fallback-snapshot", &[CALL_UNANSWERED], |seed| {
-        let mut world = World::new(seed);
-
-        lagging_quorum(&mut world);
-        recover_and_check(&mut world);
-        world
-    });
+    is_found(
+        "no-fallback-snapshot",
+        &["the lagging member gets no snapshot"],
+        catch_up_while_checkpoints_fail,
+    );
 }
 
 /// The bug shows only if the learner has entries that the other voter lacks, and that voter
@@ -418,6 +419,10 @@ fn difference_that_is_not_repaired_is_found() {
 
 #[test]
 fn repair_that_applies_later_entries_is_found() {
-    let by = ["a snapshot is not older than the state", "the code fits the state"];
+    let by = [
+        "a snapshot is not older than the state",
+        "a repair replaces the state by another state at the same index",
+        "the code fits the state",
+    ];
     is_found("repair-not-paused", &by, differences_under_faults);
 }

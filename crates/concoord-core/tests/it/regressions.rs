@@ -56,8 +56,34 @@ fn promoted_learner_forgets_a_silent_leader_before_it_knows_of_its_promotion() {
     assert!(seen > 0, "every newcomer knew that it votes");
 }
 
-/// The state contains sets, and a member that lags behind the log is needed for a quorum. It can't
-/// wait for a snapshot that the log requests from all members, because that takes a quorum.
+/// After a replica has been added, a member that lags behind the log waits for the next checkpoint.
+/// If that checkpoint fails, the member gets the last complete one, and the log since then.
+#[test]
+fn lagging_member_gets_the_last_checkpoint_while_new_ones_fail() {
+    for seed in seeds(20) {
+        catch_up_while_checkpoints_fail(seed);
+    }
+}
+
+pub(crate) fn catch_up_while_checkpoints_fail(seed: u64) -> World {
+    let received = |world: &World| world.counts().get("snapshot received").copied();
+    let mut world = World::new(seed);
+    let lags = leave_one_replica_behind(&mut world);
+    world.failed_checkpoints_percent = 100;
+    let newcomer = world.join(world.leader());
+    world.wait_for(SECOND, |world| world.role(world.leader(), newcomer).is_some());
+
+    restart_quorum_with(&mut world, lags);
+    let before = received(&world);
+    world.run_until(10 * SECOND, |world| received(world) > before && world.has_served(lags));
+    assert!(received(&world) > before, "the lagging member gets no snapshot");
+    world.failed_checkpoints_percent = 0;
+    recover_and_check(&mut world);
+    world
+}
+
+/// A member that lags behind the log is needed for a quorum. That member can't wait for a new
+/// checkpoint, because a checkpoint is an entry of the log, and so needs a quorum.
 #[test]
 fn lagging_member_that_a_quorum_needs_gets_the_last_checkpoint() {
     let received = |world: &World| world.counts().get("snapshot received").copied();
@@ -73,6 +99,13 @@ fn lagging_member_that_a_quorum_needs_gets_the_last_checkpoint() {
 
 /// Leaves two of three replicas running, one of which lags behind the log of the other.
 pub(crate) fn lagging_quorum(world: &mut World) {
+    let lags = leave_one_replica_behind(world);
+    restart_quorum_with(world, lags);
+    world.add_client(20);
+}
+
+/// Kills one of three replicas, and lets the others delete the log that it lacks. Returns its node.
+fn leave_one_replica_behind(world: &mut World) -> usize {
     (world.durable, world.hosted, world.has_sets) = (true, true, true);
     (world.same_host, world.snapshot_bytes) = (false, 2_000);
     cluster(world, 3);
@@ -83,12 +116,16 @@ pub(crate) fn lagging_quorum(world: &mut World) {
     }
     // Before the stopped replica is removed for its silence.
     world.run_for(2 * SECOND);
+    lags
+}
+
+/// Cuts the power of all replicas. Then starts the replica that lags, and one of the two others.
+fn restart_quorum_with(world: &mut World, lags: usize) {
     for node in world.up() {
         world.crash(node, End::PowerLost);
     }
     world.start((lags + 1) % 3, vec![]);
     world.start(lags, vec![]);
-    world.add_client(20);
 }
 
 /// A lagging replica may need all entries since the last checkpoint.

@@ -81,7 +81,7 @@ fn two_leaving_replicas_keep_one_leader() {
     }
 }
 
-fn durable_faults(seed: u64) -> World {
+pub(crate) fn durable_faults(seed: u64) -> World {
     let mut world = World::new(seed ^ 0x3174_0000);
     world.durable = true;
     world.hosted = world.random.chance(30);
