@@ -76,7 +76,7 @@ def test_integers_of_numpy_are_names(db):
     ada = db.get(Member, np.uint32(number), name="Ada")
     assert ada == db.get(Member, number)
     assert ada.name_of(number) == "Ada"
-    for other in np.float64(1), np.True_, np.timedelta64(1):
+    for other in np.float64(1), np.True_, np.timedelta64(1, "s"):
         with pytest.raises(TypeError):
             db.get(Member, other)
 
