@@ -13,6 +13,8 @@ from support.folders import OPEN, SHOP
 from support.processes import wake_ups
 from support.waiting import until
 
+from concoord._concoord import IS_PORTABLE
+
 if TYPE_CHECKING:
     from support.folders import Program, Project
 
@@ -83,6 +85,7 @@ def test_closed_folder_is_small_and_repeats_no_call(project: Project) -> None:
     assert (done.stdout, done.stderr) == ("301\n", "")
 
 
+@pytest.mark.skipif(IS_PORTABLE, reason="only Linux tells a sleeping worker that its replica died")
 def test_idle_folder_sleeps_and_repeats_no_call_after_a_kill(project: Project) -> None:
     def is_quiet() -> bool:
         start = time.monotonic()
