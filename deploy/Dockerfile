@@ -1,5 +1,5 @@
 # In the root of the checkout: docker build -f deploy/Dockerfile -t concoord .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update && apt-get install --yes --no-install-recommends python3-pip
 WORKDIR /source
 # Only these files, so that a change of your class or of deploy/ does not compile ConCoord again.

@@ -30,7 +30,7 @@ jobs:
       contents: read
     # `make test` installs Debian packages. The tests create network namespaces and mount file systems.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged
     steps:
       - uses: actions/checkout@v6

@@ -52,10 +52,11 @@ pub(crate) enum Piece {
 
 /// Describes a state by that of its parent.
 pub(crate) fn to_pieces(mut state: &[u8], parent: &[u8]) -> Vec<Piece> {
-    let mut known: HashMap<_, _> = parent.chunks_exact(PIECE_BYTES).zip(0..).collect();
+    let (parent_pieces, _) = parent.as_chunks::<PIECE_BYTES>();
+    let mut known: HashMap<_, _> = parent_pieces.iter().zip(0..).collect();
     let mut pieces = Vec::new();
     while let Some((&byte, rest)) = state.split_first() {
-        let next = state.split_at_checked(PIECE_BYTES).filter(|_| !known.is_empty());
+        let next = state.split_first_chunk::<PIECE_BYTES>().filter(|_| !known.is_empty());
         if let Some((piece, rest)) = next
             && let Some(number) = known.remove(piece)
         {
@@ -74,8 +75,9 @@ pub(crate) fn to_pieces(mut state: &[u8], parent: &[u8]) -> Vec<Piece> {
 
 /// The reverse. Each piece of the parent is used at most once, which limits the memory.
 pub(crate) fn from_pieces(pieces: &[Piece], parent: &[u8]) -> Option<Bytes> {
-    let (mut known, mut state) =
-        (Vec::from_iter(parent.chunks_exact(PIECE_BYTES).map(Some)), Vec::new());
+    let (parent_pieces, _) = parent.as_chunks::<PIECE_BYTES>();
+    let mut known = Vec::from_iter(parent_pieces.iter().map(Some));
+    let mut state = Vec::new();
     for piece in pieces {
         state.extend_from_slice(match piece {
             Piece::New(bytes) => bytes,

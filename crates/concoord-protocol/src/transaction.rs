@@ -244,7 +244,7 @@ pub fn failed_call(exception: &Exception) -> Option<(usize, &Exception)> {
         return None;
     };
     let is_failure = exception.module == MODULE && exception.name == FAILED_CALL;
-    Some((usize::try_from(*position).ok()?, &**inner)).filter(|_| is_failure)
+    is_failure.then_some((usize::try_from(*position).ok()?, &**inner))
 }
 
 #[cfg(test)]

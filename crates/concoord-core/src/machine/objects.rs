@@ -187,11 +187,7 @@ impl Objects {
             let is_watch = at.state.watches.unpark(id, parked);
             let words = format!("{name} was removed");
             let outcome = raised(Exception::of("concoord.exception", "ObjectRemovedError", words));
-            at.record_wait_end(
-                Some(name).filter(|_| !is_watch),
-                parked,
-                WaitEnd::Answered(&outcome),
-            );
+            at.record_wait_end((!is_watch).then_some(name), parked, WaitEnd::Answered(&outcome));
             at.finish_parked(parked, outcome);
         }
         at.state.waits.remove(id);

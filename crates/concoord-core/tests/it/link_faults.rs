@@ -77,11 +77,7 @@ fn flapping_link_is_counted_at_both_ends_and_remembered_for_five_minutes() {
             let time = world.random.within(&(SECOND * 8 / 10..3 * SECOND));
             cut_off(&mut world, node, time);
             world.run_for(4 * SECOND);
-            assert_eq!(
-                outages(&world, node, one),
-                Some(count).filter(|_| count >= 3),
-                "seed {seed}"
-            );
+            assert_eq!(outages(&world, node, one), (count >= 3).then_some(count), "seed {seed}");
         }
         world.run_for(200 * SECOND);
         assert_eq!(outages(&world, other, node), Some(6), "seed {seed}");

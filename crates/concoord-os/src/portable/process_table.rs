@@ -22,8 +22,16 @@ use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System, Upda
 
 use crate::add_descendants;
 
-// Elsewhere the table would be empty, and the command of `concoord lock` would outlive its lock.
-const _: () = assert!(sysinfo::IS_SUPPORTED_SYSTEM, "the process table can't be read");
+// Without the table, the command of `concoord lock` would outlive its lock.
+#[cfg(not(any(
+    target_os = "android",
+    target_os = "freebsd",
+    target_os = "ios",
+    target_os = "linux",
+    target_os = "macos",
+    target_os = "netbsd"
+)))]
+compile_error!("the crate sysinfo can't read the process table of this system");
 
 /// The first pause between two reads of the table. It doubles up to the maximum.
 const INTERVAL_MIN: Duration = Duration::from_millis(5);
@@ -66,7 +74,7 @@ pub fn descendants() -> Vec<Pid> {
 fn find(environments: UpdateKind) -> Vec<Pid> {
     let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
     // An earlier table could keep the parent of a process whose id was used again.
-    let mut table = System::new();
+    let mut table = empty_table();
     let details = ProcessRefreshKind::nothing().without_tasks().with_environ(environments);
     table.refresh_processes_specifics(ProcessesToUpdate::All, true, details);
 
@@ -95,7 +103,7 @@ fn find(environments: UpdateKind) -> Vec<Pid> {
 /// Returns the resident memory of this process.
 #[must_use]
 pub fn resident_bytes() -> Option<usize> {
-    let mut table = System::new();
+    let mut table = empty_table();
     let details = ProcessRefreshKind::nothing().without_tasks().with_memory();
     table.refresh_processes_specifics(ProcessesToUpdate::Some(&[own_pid()]), false, details);
     table.process(own_pid())?.memory().try_into().ok()
@@ -104,9 +112,13 @@ pub fn resident_bytes() -> Option<usize> {
 /// Returns the memory of the host, or the limit of this process if that is lower.
 #[must_use]
 pub fn memory_limit() -> u64 {
-    let mut host = System::new();
+    let mut host = empty_table();
     host.refresh_memory();
     getrlimit(Resource::Data).current.into_iter().fold(host.total_memory(), u64::min)
+}
+
+fn empty_table() -> System {
+    System::new().expect("this module compiles only on systems that sysinfo supports")
 }
 
 fn own_pid() -> sysinfo::Pid {
