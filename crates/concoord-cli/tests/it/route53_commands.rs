@@ -169,7 +169,7 @@ fn configured_source_of_keys_that_fails_ends_the_search_with_its_error() {
         "config",
         "\u{feff}[profile half]\r\naws_access_key_id = H\r\n\
          [profile fails]\r\ncredential_process = sh -c \"echo locked >&2; exit 3\"\r\n\
-         [profile empty]\r\nregion = eu-west-1\r\n\
+         [profile empty]\r\n  region = eu-west-1\r\n\
          [profile missing]\r\ncredential_process = /nowhere/program\r\n",
     );
     let (invalid, token) = (file("invalid", "[default\n"), file("token", "token"));
