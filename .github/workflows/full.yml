@@ -41,6 +41,10 @@ jobs:
       # The checkout belongs to the user outside of the container.
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup toolchain install
+      # The example in TypeScript needs a newer Node.js than Debian has.
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: .ci/run
       - if: github.event_name == 'schedule' || inputs.long
         run: make advisories

@@ -1,8 +1,11 @@
-// A client whose types are generated from the gateway's OpenAPI document. With `concoord dev`:
+// A client whose types are generated from the gateway's OpenAPI document. It needs Node.js 26.
+// With `concoord dev`:
 //
 //   export GATEWAY=http://127.0.0.1:8140 TOKEN=concoord-token-...
 //   curl -H "Authorization: Bearer $TOKEN" $GATEWAY/v1/openapi.json -o openapi.json
 //   npm install && npm start
+//
+// The generator needs TypeScript 5, so `npm start` runs it with `npx`, apart from this project.
 
 import { randomUUID } from "node:crypto";
 import createClient from "openapi-fetch";
