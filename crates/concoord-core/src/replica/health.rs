@@ -559,6 +559,13 @@ impl Health {
         if let Some(problem) =
             self.problem(copies, facts).filter(|it| self.stops_service(it, facts))
         {
+            // A broken link also makes the log fall behind. Name the cause, and not that result.
+            if matches!(problem, Problem::Unfit(HostFault::LogBehind(_)))
+                && self.surroundings.is_unheard(facts.now())
+                && let Some(leader) = leader_of_others(facts)
+            {
+                return Some(NotReady::CutOff(leader));
+            }
             return Some(NotReady::Unhealthy(problem));
         }
         // A replica that awaits an upgrade does not report a slow disk, but a rollout relies on its log.

@@ -760,6 +760,19 @@ fn follower_that_is_cut_off_from_its_leader_is_not_ready() {
 }
 
 #[test]
+fn follower_whose_log_falls_behind_still_names_its_cut_link() {
+    let mut world = three_hosts(0);
+    let (leader, follower) = (world.leader(), world.follower());
+    (0..3).filter(|other| *other != follower).for_each(|other| world.sever(follower, other));
+    world.add_client(100_000);
+    world.run_for(15 * SECOND);
+    let faults = world.host_faults(follower);
+    assert!(faults.iter().any(|it| matches!(it, HostFault::LogBehind(_))), "{faults:?}");
+    let expected = format!("its link with the leader {} is cut", world.address(leader));
+    assert!(world.reason(follower).starts_with(&expected), "{}", world.reason(follower));
+}
+
+#[test]
 fn clock_that_is_wrong_after_an_outage_sets_no_time() {
     for seed in seeds(40) {
         let mut world = three_hosts(seed);
