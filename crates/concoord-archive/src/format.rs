@@ -56,8 +56,8 @@ pub(crate) fn to_pieces(mut state: &[u8], parent: &[u8]) -> Vec<Piece> {
     let mut known: HashMap<_, _> = parent_pieces.iter().zip(0..).collect();
     let mut pieces = Vec::new();
     while let Some((&byte, rest)) = state.split_first() {
-        let next = state.split_first_chunk::<PIECE_BYTES>().filter(|_| !known.is_empty());
-        if let Some((piece, rest)) = next
+        if !known.is_empty()
+            && let Some((piece, rest)) = state.split_first_chunk::<PIECE_BYTES>()
             && let Some(number) = known.remove(piece)
         {
             pieces.push(Piece::Same(number));
