@@ -762,8 +762,11 @@ fn follower_that_is_cut_off_from_its_leader_is_not_ready() {
 #[test]
 fn follower_whose_log_falls_behind_still_names_its_cut_link() {
     let mut world = three_hosts(0);
-    let (leader, follower) = (world.leader(), world.follower());
-    (0..3).filter(|other| *other != follower).for_each(|other| world.sever(follower, other));
+    let leader = world.leader();
+    let follower = world.follower();
+    for other in (0..3).filter(|node| *node != follower) {
+        world.sever(follower, other);
+    }
     world.add_client(100_000);
     world.run_for(15 * SECOND);
     let faults = world.host_faults(follower);
