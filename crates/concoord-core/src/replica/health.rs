@@ -561,8 +561,7 @@ impl Health {
         {
             // A broken link also makes the log fall behind. Name the cause, and not that result.
             if matches!(problem, Problem::Unfit(HostFault::LogBehind(_)))
-                && self.surroundings.is_unheard(facts.now())
-                && let Some(leader) = leader_of_others(facts)
+                && let Some(leader) = self.cut_off_leader(facts)
             {
                 return Some(NotReady::CutOff(leader));
             }
@@ -582,19 +581,26 @@ impl Health {
         if facts.is_established_serving_leader() {
             return None;
         }
+        let is_unheard = self.surroundings.is_unheard(facts.now());
+        match facts.consensus.leader() {
+            Some(leader) if leader == me.id => Some(NotReady::NewLeader),
+            Some(leader) if facts.is_reachable(leader) && !is_unheard => None,
+            _ => match self.cut_off_leader(facts) {
+                Some(leader) => Some(NotReady::CutOff(leader)),
+                None => Some(why_no_leader(facts)),
+            },
+        }
+    }
+
+    /// Returns the leader of the other members, if this replica's link with that leader is cut in
+    /// one direction or in both.
+    fn cut_off_leader(&self, facts: Facts<'_>) -> Option<Address> {
         // The other members may still name a leader that has died. So wait for an election timeout
         // before concluding that only this replica is cut off from the leader.
         let has_lost_leader =
             facts.liveness.last_leader_contact() + facts.config.election_timeout < facts.now();
         let is_unheard = self.surroundings.is_unheard(facts.now());
-        match facts.consensus.leader() {
-            Some(leader) if leader == me.id => Some(NotReady::NewLeader),
-            Some(leader) if facts.is_reachable(leader) && !is_unheard => None,
-            _ => match leader_of_others(facts) {
-                Some(leader) if is_unheard || has_lost_leader => Some(NotReady::CutOff(leader)),
-                _ => Some(why_no_leader(facts)),
-            },
-        }
+        if has_lost_leader || is_unheard { leader_of_others(facts) } else { None }
     }
 
     /// Whether clients should use another replica because of this problem.

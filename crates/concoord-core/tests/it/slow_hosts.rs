@@ -761,18 +761,25 @@ fn follower_that_is_cut_off_from_its_leader_is_not_ready() {
 
 #[test]
 fn follower_whose_log_falls_behind_still_names_its_cut_link() {
-    let mut world = three_hosts(0);
-    let leader = world.leader();
-    let follower = world.follower();
-    for other in (0..3).filter(|node| *node != follower) {
-        world.sever(follower, other);
+    for hears_leader in [false, true] {
+        let mut world = three_hosts(0);
+        let leader = world.leader();
+        let follower = world.follower();
+        if hears_leader {
+            for other in (0..3).filter(|node| *node != follower) {
+                world.sever(follower, other);
+            }
+        } else {
+            world.sever(follower, leader);
+            world.sever(leader, follower);
+        }
+        world.add_client(100_000);
+        world.run_for(15 * SECOND);
+        let faults = world.host_faults(follower);
+        assert!(faults.iter().any(|it| matches!(it, HostFault::LogBehind(_))), "{faults:?}");
+        let expected = format!("its link with the leader {} is cut", world.address(leader));
+        assert!(world.reason(follower).starts_with(&expected), "{}", world.reason(follower));
     }
-    world.add_client(100_000);
-    world.run_for(15 * SECOND);
-    let faults = world.host_faults(follower);
-    assert!(faults.iter().any(|it| matches!(it, HostFault::LogBehind(_))), "{faults:?}");
-    let expected = format!("its link with the leader {} is cut", world.address(leader));
-    assert!(world.reason(follower).starts_with(&expected), "{}", world.reason(follower));
 }
 
 #[test]
