@@ -5,7 +5,7 @@
 //   curl -H "Authorization: Bearer $TOKEN" $GATEWAY/v1/openapi.json -o openapi.json
 //   npm install && npm start
 //
-// The generator needs TypeScript 5, so `npm start` runs it with `npx`, apart from this project.
+// The generator needs TypeScript 5, so `npm start` lets `npx` install the generator separately.
 
 import { randomUUID } from "node:crypto";
 import createClient from "openapi-fetch";
