@@ -59,7 +59,9 @@ def library_options() -> list[str]:
     (metadata,) = _cargo("metadata", "--format-version=1", "--filter-platform=host-tuple")
     (command,) = (it for it in metadata["resolve"]["nodes"] if "/concoord-cli#" in it["id"])
     crates = [f"--extern={each['name']}={files[each['pkg']]}" for each in command["deps"]]
-    return ["--edition=2024", f"-Ldependency={BUILD}/deps", *crates]
+    # Cargo builds each library in a folder of its own, where rustc finds the indirect dependencies.
+    folders = {Path(file).parent for each in artifacts for file in each["filenames"]}
+    return ["--edition=2024", *(f"-Ldependency={it}" for it in sorted(folders)), *crates]
 
 
 def _cargo(*words: str) -> list[Any]:
