@@ -23,6 +23,7 @@
 //! | [`abstract_address`] | an abstract socket address | fails |
 //! | [`preallocate`] | `fallocate` | does nothing |
 //! | [`release_free_memory`] | `malloc_trim` | does nothing |
+//! | [`limit_free_memory`] | `mallopt` | does nothing |
 //! | [`set_pipe_size`] | `F_SETPIPE_SZ` | does nothing |
 //! | [`set_unacknowledged_timeout`] | `TCP_USER_TIMEOUT` | does nothing; a replica probes its peers instead |
 //! | [`limit_unsent`] | `TCP_NOTSENT_LOWAT` | does nothing |
@@ -66,10 +67,10 @@ pub use self::spool::Spool;
 pub use self::system::{
     Event, IS_PORTABLE, OPEN_FILES_FOLDER, abstract_address, anonymous_file, connect_locally,
     descendants, descendants_of_thread, disable_address_randomization, is_from_terminal, is_on_nfs,
-    kill_first_without_memory, limit_unsent, listen_locally, memory_limit, open_direct,
-    overwrite_in_place, own_identity, preallocate, release_free_memory, resident_bytes,
-    set_pipe_size, set_thread_priority, set_unacknowledged_timeout, signal_on_parent_death,
-    track_descendants, watch_exit, without_address_randomization,
+    kill_first_without_memory, limit_free_memory, limit_unsent, listen_locally, memory_limit,
+    open_direct, overwrite_in_place, own_identity, preallocate, release_free_memory,
+    resident_bytes, set_pipe_size, set_thread_priority, set_unacknowledged_timeout,
+    signal_on_parent_death, track_descendants, watch_exit, without_address_randomization,
 };
 pub use self::user_durations::{parse_duration, parse_seconds};
 pub use self::user_text::{decode_text, intended_path, unpadded, unquoted, variable};

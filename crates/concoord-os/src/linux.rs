@@ -356,6 +356,24 @@ pub fn release_free_memory() {
     }
 }
 
+/// Limits the free memory at the end of each thread's heap, which [`release_free_memory`] can't
+/// return. Call this function before the process starts threads.
+///
+/// By default, glibc lets each heap keep twice the size of the largest buffer that the process has
+/// freed, up to 64 MiB.
+#[cfg_attr(target_env = "gnu", expect(unsafe_code, reason = "no crate wraps this function safely"))]
+pub fn limit_free_memory() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the parameters only decide when the allocator maps and returns memory.
+    unsafe {
+        use nix::libc::{M_MMAP_THRESHOLD, M_TRIM_THRESHOLD, mallopt};
+        mallopt(M_TRIM_THRESHOLD, 512 << 10);
+        // After the call above, glibc no longer adapts this second threshold to the program. At its
+        // initial value, each buffer of 128 KiB or more could cost a new mapping.
+        mallopt(M_MMAP_THRESHOLD, 4 << 20);
+    }
+}
+
 pub(crate) fn unnamed_file_in(folder: &Path) -> io::Result<File> {
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
     Ok(rustix::fs::open(folder, flags, rustix::fs::Mode::RUSR)?.into())

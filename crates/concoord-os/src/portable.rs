@@ -188,6 +188,9 @@ pub fn anonymous_file() -> io::Result<File> {
 /// Does nothing.
 pub const fn release_free_memory() {}
 
+/// Does nothing.
+pub const fn limit_free_memory() {}
+
 pub(crate) fn unnamed_file_in(folder: &Path) -> io::Result<File> {
     tempfile::tempfile_in(folder)
 }

@@ -327,6 +327,7 @@ fn configure_and_serve(
     installed: Option<PathBuf>,
     restore: Option<(Backup, RestoreOptions)>,
 ) -> Result<(), Failure> {
+    concoord_os::limit_free_memory();
     let (backup, restoring) = restore.unzip();
     let restoring = restoring.unwrap_or_default();
     options.parent.map(end_with_parent).transpose()?;
