@@ -185,8 +185,10 @@ def test_backup_whose_own_code_does_not_run_is_not_read_by_position_unasked(
         write(number, "y x")
     if has_outline:
         site.start(1, words=restore)
-        with concoord.connect(site.address(1)) as outlined:
-            assert outlined.x() == 1
+        site.start(2, "--by-position", words=restore)
+        for number in 1, 2:
+            with concoord.connect(site.address(number)) as outlined:
+                assert outlined.x() == 1
         return
     assert site.launch(1, words=restore).wait(60) == 1
     for part in "KeyError: 'IS_OLD'", "--python OLD", "--by-position":
