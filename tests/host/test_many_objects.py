@@ -15,7 +15,7 @@ import concoord.aio
 COUNT = 1100
 """More than one page of names, of records and of a migration."""
 
-CACHE = ("--cache", "20 objects")
+CACHE = ("--cache", "40 objects")
 
 LEDGER = """
 import concoord

@@ -20,7 +20,7 @@ use crate::known_keys::KnownKeys;
 const ROUND_KEYS_MAX: usize = 4096;
 
 /// When a short listing must ask the store, it reads ahead and caches this many keys, so that later
-/// listings nearby need no request.
+/// listings nearby need no request. It does so only if the cache is large enough for these keys.
 const WIDE_KEYS: usize = 32;
 
 /// When the cache of keys is nearly full, only one in this many cache misses reads ahead. Most keys
@@ -31,9 +31,9 @@ const LISTINGS_PER_WIDE: u32 = 8;
 /// listings.
 const LEARNED_KEYS_MAX: usize = 1024;
 
-/// A rough estimate of the memory of one cached key. [`Overlay::skip`] uses the estimate to stop
-/// caching once its keys would fill half of the cache.
-const SKIPPED_KEY_BYTES: usize = 128;
+/// A rough estimate of the memory of one cached key. It predicts whether keys that have not been
+/// read yet would fit into the cache.
+const ESTIMATED_KEY_BYTES: usize = 128;
 
 /// The result of [`Overlay::skip`]: how many keys it has counted, and where it has stopped.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -278,7 +278,7 @@ impl<S: Source> Overlay<S> {
                 return Ok(skipped);
             };
             let size = ROUND_KEYS_MAX.min(count - skipped.count);
-            let keys = if (skipped.count + size) * SKIPPED_KEY_BYTES < self.known_bytes_max / 2 {
+            let keys = if (skipped.count + size) * ESTIMATED_KEY_BYTES < self.known_bytes_max / 2 {
                 self.learn(table, &unknown, size)?
             } else {
                 self.read_keys(table, &unknown, size)?
@@ -320,9 +320,14 @@ impl<S: Source> Overlay<S> {
     }
 
     fn may_read_wide(&mut self) -> bool {
+        // Reading ahead may scan thousands of keys whose deletion the store does not have yet. With
+        // a cache that evicts the result at once, every miss would repeat that scan.
+        if self.known_bytes_max < WIDE_KEYS * ESTIMATED_KEY_BYTES {
+            return false;
+        }
         self.misses = self.misses.wrapping_add(1);
         let has_room = self.known_bytes() < self.known_bytes_max / 8 * 7;
-        has_room || (self.known_bytes_max > 0 && self.misses.is_multiple_of(LISTINGS_PER_WIDE))
+        has_room || self.misses.is_multiple_of(LISTINGS_PER_WIDE)
     }
 
     /// Reads ahead: reads and caches [`WIDE_KEYS`] keys from the beginning of `range` on. The

@@ -17,6 +17,7 @@ with_each_backend! {
     overlay_reads_the_same_whenever_the_store_takes_its_changes,
     known_keys_need_no_request_and_stay_within_their_memory,
     second_count_needs_no_request_if_its_keys_fit,
+    tiny_cache_does_not_read_ahead_across_deleted_keys,
     large_records_come_in_several_answers,
     read_without_an_answer_fails,
 }
@@ -55,7 +56,7 @@ fn overlay_reads_the_same_whenever_the_store_takes_its_changes(place: Place) {
         let mut timing = random.fork();
         let meanwhile = || drop((timing.u8(..12) == 0).then(take));
         serve(&store, &tables, meanwhile, |worker| {
-            let known_bytes = [0, 3000, 20_000, usize::MAX][random.usize(..4)];
+            let known_bytes = [0, 3000, 5000, 20_000, usize::MAX][random.usize(..5)];
             let mut worker = worker.remembering(known_bytes);
             let mut state = read(&head(&store));
             for index in 1..2000 {
@@ -184,6 +185,29 @@ fn second_count_needs_no_request_if_its_keys_fit(place: Place) {
         };
         serve(&store, head(&store).tables(), count, work);
     }
+}
+
+fn tiny_cache_does_not_read_ahead_across_deleted_keys(place: Place) {
+    const LISTINGS: usize = 100;
+    let store = place.store();
+    fill(&store, 0..5000, 1).unwrap();
+    let stored: Vec<Bytes> = read(&head(&store)).remove("t").unwrap().into_keys().collect();
+    let requests = AtomicUsize::new(0);
+    let work = |worker: Worker| {
+        let mut worker = worker.remembering(1000);
+        for key in &stored[..4000] {
+            worker.set("t", key.clone(), None);
+        }
+        for key in &stored[..LISTINGS] {
+            let unused = KeyRange::with_prefix(&[&**key, b"unused"].concat(), b"");
+            assert!(worker.keys("t", &unused, 1).unwrap().is_empty());
+        }
+        assert_eq!(requests.load(Ordering::Relaxed), LISTINGS);
+    };
+    let count = || {
+        requests.fetch_add(1, Ordering::Relaxed);
+    };
+    serve(&store, head(&store).tables(), count, work);
 }
 
 fn large_records_come_in_several_answers(place: Place) {
