@@ -78,7 +78,8 @@ pub(crate) struct Restore {
     /// Restore the backup even if none of your keys has signed it. It can run code as this user
     #[arg(long)]
     trust: bool,
-    /// Migrate without the backup's own code. Values are wrong if a data class has changed
+    /// The last resort if the names of the stored fields are unknown: assign the stored values to the
+    /// present fields in their order. Values are wrong if a data class has changed
     #[arg(long)]
     by_position: bool,
     #[command(flatten)]
