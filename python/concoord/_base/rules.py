@@ -9,197 +9,145 @@ from __future__ import annotations
 import dataclasses
 
 
+def _since(version: int) -> bool:
+    """Declare a flag that is true from this cluster version on."""
+    return dataclasses.field(default=True, metadata={"since": version})
+
+
 # Generating `__eq__` and `__repr__` would slow the start of each program, and nothing needs them.
 @dataclasses.dataclass(frozen=True, eq=False, repr=False)
 class Rules:
     """One flag for each behaviour that a cluster version added. The latest version has them all."""
 
-    # From version 2 on.
-    has_records: bool = True
+    has_records: bool = _since(2)
     """Each object has a record. All functions that release 2.1 has added need that."""
-    knows_models: bool = True
+    knows_models: bool = _since(2)
     """Pydantic models and attrs classes are values that can be sent."""
-    explains_missing_names: bool = True
+    explains_missing_names: bool = _since(2)
     """An `AttributeError` says where a ready-made class is, and what a stand-in stands for."""
-    isolates_steps: bool = True
+    isolates_steps: bool = _since(2)
     """A method can't use a proxy. A module that it imports can't see its time or randomness."""
-    stores_wait_times: bool = True
+    stores_wait_times: bool = _since(2)
     """The worker stores when each holder acquired a lock, and when each waiter began to wait."""
 
-    # From version 3 on.
-    undoes_in_place: bool = True
+    undoes_in_place: bool = _since(3)
     """An undo refills lists, dicts, sets and ordinary instances, instead of replacing them."""
-    copies_hidden_args: bool = True
+    copies_hidden_args: bool = _since(3)
     """An exception is copied between objects even if a field of its class hides its `args`."""
-    keeps_sentinels: bool = True
+    keeps_sentinels: bool = _since(3)
     """A module's sentinel is pickled by its name."""
-    has_unique_timer_numbers: bool = True
+    has_unique_timer_numbers: bool = _since(3)
     """No two objects get the same number for a timer."""
-    saves_early: bool = True
+    saves_early: bool = _since(3)
     """Small data-only objects are also saved between checkpoints."""
-    lists_types: bool = True
+    lists_types: bool = _since(3)
     """The table of each class lists the types that occur in its records."""
-    contains_failures: bool = True
+    contains_failures: bool = _since(3)
     """Timers alternate with calls, failed timers are kept, and `MemoryError` ends the worker."""
-    reads_deferred_annotations: bool = True
+    reads_deferred_annotations: bool = _since(3)
     """JSON converts to a class of Python 3.14 whose fields have names under `TYPE_CHECKING`."""
-    has_all_uuids: bool = True
+    has_all_uuids: bool = _since(3)
     """`uuid6`, `uuid7` and `uuid8` of Python 3.14 work."""
-    omits_missing_fields: bool = True
+    omits_missing_fields: bool = _since(3)
     """A model is sent without the fields that have pydantic's `MISSING` by default."""
-    takes_datetimes: bool = True
+    takes_datetimes: bool = _since(3)
     """`call_at` takes a `datetime` with a time zone."""
-    explains_mistakes: bool = True
+    explains_mistakes: bool = _since(3)
     """Errors have advice on sending a sentinel or `frozendict`."""
-    limits_encoding: bool = True
+    limits_encoding: bool = _since(3)
     """`emit` and `start_job` encode a value only up to their limit."""
-    has_indexes: bool = True
+    has_indexes: bool = _since(3)
     """Classes may use indexes, `SortedDict` and explicit creation."""
-    adapts_values: bool = True
+    adapts_values: bool = _since(3)
     """Values of a changed class get all defaults. Pydantic models also follow their aliases."""
-    checks_timers: bool = True
+    checks_timers: bool = _since(3)
     """An upgrade checks the arguments of timers."""
 
-    # From version 4 on. Each field here is false in `VERSION_3`.
-    stores_functions: bool = True
+    stores_functions: bool = _since(4)
     """Pickles may have lambdas without free variables, and the functions that workers replace."""
-    undoes_unpicklable: bool = True
+    undoes_unpicklable: bool = _since(4)
     """An index can refuse the key of an object that can't be pickled."""
-    indexes_copies: bool = True
+    indexes_copies: bool = _since(4)
     """An object that is replaced by its copy gets the index entries of that copy."""
-    survives_zone_changes: bool = True
+    survives_zone_changes: bool = _since(4)
     """A stored key stays the same moment when the rules of its time zone change."""
-    warns_callers: bool = True
+    warns_callers: bool = _since(4)
     """A reply may have warnings. An argument of an unknown class becomes its annotated class."""
-    revives_stand_ins: bool = True
+    revives_stand_ins: bool = _since(4)
     """An upgrade replaces a stored stand-in if the new code has its class."""
-    reads_zones: bool = True
+    reads_zones: bool = _since(4)
     """A `datetime` may come with the name of its time zone."""
-    allows_changed_lengths: bool = True
+    allows_changed_lengths: bool = _since(4)
     """The check of a model allows any length where a validator may have changed it."""
-    has_secret: bool = True
+    has_secret: bool = _since(4)
     """Random numbers are keyed by a secret of the cluster."""
-    limits_blas: bool = True
+    limits_blas: bool = _since(4)
     """BLAS computes in one thread, unless the operator has set a number."""
-    contains_load_failures: bool = True
+    contains_load_failures: bool = _since(4)
     """An object that can't be loaded raises the reason, and can be removed."""
-    marks_partly_run: bool = True
+    marks_partly_run: bool = _since(4)
     """An error of ConCoord that leaves changes of its call in place is a `PartlyRunError`."""
-    puts_items_away: bool = True
+    puts_items_away: bool = _since(4)
     """A savepoint copies a loaded, unreferenced `SortedDict` item only if a method fetches it."""
-    restores_in_parts: bool = True
+    restores_in_parts: bool = _since(4)
     """An operator can restore an object in several calls, and several objects in a transaction."""
-    repeats_jobs_of_timers: bool = True
+    repeats_jobs_of_timers: bool = _since(4)
     """A timer that fires again starts its jobs with the same step keys."""
-    knows_newer_classes: bool = True
+    knows_newer_classes: bool = _since(4)
     """Classes may have numbered migrations, new index options, and constructors with arguments."""
-    leaves_per_key_to_task: bool = True
+    leaves_per_key_to_task: bool = _since(4)
     """`start_job` passes `per_key` only if it is given."""
-    sends_common_values: bool = True
+    sends_common_values: bool = _since(4)
     """A `deque`, a `range` or an array can be sent, and an iterator or a view as its items."""
-    has_facets: bool = True
+    has_facets: bool = _since(4)
     """A result of `concoord.get` has the attributes and operators (*facets*) of its object.
 
     The name of that object may also be given as an int or a UUID.
     """
-    has_list_searches: bool = True
+    has_list_searches: bool = _since(4)
     """Methods have `any_of`, `where`, `distinct` and the like, and ranges of a `SortedDict`."""
 
-    # From version 5 on. Each field here is false in `VERSION_4`.
-    has_atomic_classes: bool = True
+    has_atomic_classes: bool = _since(5)
     """A hosted class may have the decorator `concoord.atomic`."""
-    appends_items: bool = True
+    appends_items: bool = _since(5)
     """A `SortedDict` has the method `append`."""
-    passes_name_to_constructor: bool = True
+    passes_name_to_constructor: bool = _since(5)
     """`concoord.get` passes the keyword `name` to the constructor, after a positional name."""
-    has_numpy_keys: bool = True
+    has_numpy_keys: bool = _since(5)
     """The numbers of numpy are keys, and its integers are names of objects."""
-    explains_waiting_removal: bool = True
+    explains_waiting_removal: bool = _since(5)
     """`concoord.remove(wait=True)` says why a method can't use that option."""
-    has_edits: bool = True
+    has_edits: bool = _since(5)
     """An operator can replace the values at paths in an object, with `concoord.edit`."""
-    has_field_searches: bool = True
+    has_field_searches: bool = _since(5)
     """Searches have what release 2.4 adds, such as `fields=`, and a class in place of an index."""
-    opens_loaded_libraries: bool = True
+    opens_loaded_libraries: bool = _since(5)
     """A method may open a loaded library with `ctypes`, as scikit-learn does."""
-    limits_openmp: bool = True
+    limits_openmp: bool = _since(5)
     """OpenMP and joblib use one thread, unless the operator has set a number."""
-    refuses_negative_draws: bool = True
+    refuses_negative_draws: bool = _since(5)
     """`os.urandom` and `random.randbytes` raise `ValueError` for a negative size."""
-    stores_private_names: bool = True
+    stores_private_names: bool = _since(5)
     """A lambda in a class can be stored even if it uses a name such as `__rank`."""
-    limits_unsendable_items: bool = True
+    limits_unsendable_items: bool = _since(5)
     """The items of an iterator that can't be encoded count with the size of their pickles."""
-    obeys_keep_marks: bool = True
+    obeys_keep_marks: bool = _since(5)
     """An argument of an unknown class stays a stand-in if its client has marked it."""
-    warns_of_lost_classes: bool = True
+    warns_of_lost_classes: bool = _since(5)
     """The caller is warned if an argument becomes an annotated class with another name."""
-    isolates_timers: bool = True
+    isolates_timers: bool = _since(5)
     """Other classes change neither the number of a timer nor what it draws."""
 
+    parses_durations_in_rust: bool = _since(6)
+    """A duration that is given as text is read by the same parser as in the commands."""
 
+
+def _of(version: int) -> Rules:
+    return Rules(*(flag.metadata["since"] <= version for flag in dataclasses.fields(Rules)))
+
+
+VERSION_1, VERSION_2, VERSION_3, VERSION_4, VERSION_5 = map(_of, range(1, 6))
 LATEST = Rules()
-VERSION_4 = dataclasses.replace(
-    LATEST,
-    has_atomic_classes=False,
-    appends_items=False,
-    passes_name_to_constructor=False,
-    has_numpy_keys=False,
-    explains_waiting_removal=False,
-    has_edits=False,
-    has_field_searches=False,
-    opens_loaded_libraries=False,
-    limits_openmp=False,
-    refuses_negative_draws=False,
-    stores_private_names=False,
-    limits_unsendable_items=False,
-    obeys_keep_marks=False,
-    warns_of_lost_classes=False,
-    isolates_timers=False,
-)
-VERSION_3 = dataclasses.replace(
-    VERSION_4,
-    stores_functions=False,
-    undoes_unpicklable=False,
-    indexes_copies=False,
-    survives_zone_changes=False,
-    warns_callers=False,
-    revives_stand_ins=False,
-    reads_zones=False,
-    allows_changed_lengths=False,
-    has_secret=False,
-    limits_blas=False,
-    contains_load_failures=False,
-    marks_partly_run=False,
-    puts_items_away=False,
-    restores_in_parts=False,
-    repeats_jobs_of_timers=False,
-    knows_newer_classes=False,
-    leaves_per_key_to_task=False,
-    sends_common_values=False,
-    has_facets=False,
-    has_list_searches=False,
-)
-VERSION_2 = dataclasses.replace(
-    VERSION_3,
-    undoes_in_place=False,
-    copies_hidden_args=False,
-    keeps_sentinels=False,
-    has_unique_timer_numbers=False,
-    saves_early=False,
-    lists_types=False,
-    contains_failures=False,
-    reads_deferred_annotations=False,
-    has_all_uuids=False,
-    omits_missing_fields=False,
-    takes_datetimes=False,
-    explains_mistakes=False,
-    limits_encoding=False,
-    has_indexes=False,
-    adapts_values=False,
-    checks_timers=False,
-)
-VERSION_1 = Rules(*(False for _ in dataclasses.fields(Rules)))
 
 current = LATEST
 
@@ -210,7 +158,8 @@ is_worker = False
 def follow(version: int) -> Rules:
     """Follow the rules of a cluster version from now on, and return them."""
     global current
-    current = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4}.get(version, LATEST)
+    earlier = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5}
+    current = earlier.get(version, LATEST)
     return current
 
 
