@@ -17,7 +17,7 @@ import pytest
 import concoord
 from concoord._base.old_names import MOVED
 from concoord._host import waits
-from concoord._host.legacy.shared_waits import Waits
+from concoord._host.old_versions.shared_waits import Waits
 from concoord._wiring import HOMES
 
 ROOT = Path(concoord.__file__).parents[1]
@@ -238,9 +238,10 @@ print(*sys.modules.keys() - before)
     assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == []
 
 
-def test_only_legacy_modules_import_legacy_modules() -> None:
-    users = {name for name, used in all_imports().items() if any(".legacy." in it for it in used)}
-    assert {name.split(".")[2] for name in users} == {"legacy"}
+def test_present_code_takes_only_signatures_from_old_versions() -> None:
+    old = "concoord._host.old_versions."
+    used = (used for name, used in all_imports().items() if not name.startswith(old))
+    assert {it for it in set().union(*used) if it.startswith(old)} == {f"{old}version4_signatures"}
 
 
 @pytest.mark.heavy

@@ -14,7 +14,7 @@ from random import Random
 from typing import NamedTuple
 
 from concoord._concoord import JSON_MARK, encode
-from concoord._host.legacy import shared_waits  # noqa: F401 - blocks name its class
+from concoord._host.old_versions import shared_waits  # noqa: F401 - blocks name its class
 from support import frames
 from support.frames import Block, CallInfo, Skip, WorkerProcess
 from support.paths import ROOT

@@ -18,7 +18,7 @@ MOVED = {
     "concoord._determinism": "concoord._host.runtime.determinism",
     "concoord._facets": "concoord._base.facets",
     "concoord._forwarding": "concoord._values.forwarding",
-    "concoord._host.format1": "concoord._host.legacy.format1",
+    "concoord._host.format1": "concoord._host.old_versions.format1",
     "concoord._host.object_waits": "concoord._host.runtime.timers",
     "concoord._host.other_objects": "concoord._host.runtime.functions",
     "concoord._index": "concoord._base.index",

@@ -20,7 +20,7 @@ from concoord._base.search import (
     only_name,
     with_search_options,
 )
-from concoord._host.runtime import version4_signatures
+from concoord._host.old_versions import version4_signatures
 from concoord._host.runtime.functions import get
 from concoord._host.runtime.search_results import read_page
 from concoord.exception import TooLargeError

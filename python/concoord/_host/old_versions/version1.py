@@ -19,10 +19,10 @@ from concoord._base import rules
 from concoord._base.interface import COMMAND, CREATE, INIT
 from concoord._concoord import Contents
 from concoord._host.code.classes import CANCELLED_HOOK, LOST_HOOK
-from concoord._host.legacy.shared_waits import Waits
 from concoord._host.migration import by_name
 from concoord._host.migration.export import Export
 from concoord._host.migration.procedure import migrate_all, open_pipe, restore_error
+from concoord._host.old_versions.shared_waits import Waits
 from concoord._host.runtime import determinism, scope
 from concoord._host.runtime.determinism import draws
 from concoord._host.state import pickling

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._concoord import convert_old_object, decode, encode
 from concoord._host.code.load import load_class
-from concoord._host.legacy.shared_waits import Waits
+from concoord._host.old_versions.shared_waits import Waits
 from concoord._host.state.serializer import RESTORE
 
 if TYPE_CHECKING:

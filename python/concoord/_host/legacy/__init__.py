@@ -1,1 +1,0 @@
-"""What only old cluster versions and old backups need. Nothing outside imports it."""

@@ -1,0 +1,1 @@
+"""What only the logs of old cluster versions and old backups need."""
