@@ -1,5 +1,5 @@
 # Each target installs what it needs. A new machine needs only Rust, a C compiler and Python.
-.PHONY: help demo check test test-long test-released sim torture soak bench site advisories clean
+.PHONY: help demo check test test-long test-released soak bench site advisories clean
 
 # Only the command line sets these, not the environment.
 NAME =
@@ -10,7 +10,7 @@ help:
 	@echo 'make check          lints, types and the quick tests without a cluster; Rust only if it has changed'
 	@echo 'make test           the checks and tests of each change; as root on Debian it installs their programs'
 	@echo 'make test-long      all other tests, for hours; ONLY=etcd selects steps of scripts/test'
-	@echo 'make test-released  part of test-long: programs and a cluster of earlier releases, with this build'
+	@echo 'make test-released  part of test-long: replicas, clients and data of earlier releases, with this build'
 	@echo 'make soak           an hour of mixed load with a kill each minute: nothing is lost, nothing grows'
 	@echo 'make bench          speed of three replicas; NAME=jobs runs another benchmark, NAME=--list shows all'
 	@echo 'make site           test the examples of the pages, and build the site into target/site'
@@ -51,32 +51,3 @@ advisories:
 
 clean:
 	rm -rf target .venv
-
-# Aliases for parts of `test-long` and `bench`.
-
-sim:
-	@tests/long/sim
-
-torture:
-	@scripts/test --long torture
-
-test-slow test-portable test-from-2.0 test-from-b9b70ff:
-	@scripts/test --long $(@:test-%=%)
-
-test-upgrade:
-	@scripts/test --long next-version
-
-test-jobs:
-	@tests/long/optimized jobs_under_faults $(OPTIONS)
-
-test-etcd:
-	@tests/long/etcd $(OPTIONS)
-
-bench-%:
-	@benches/run $* $(STATES) $(OPTIONS)
-
-compare:
-	@benches/run compare $(if $(BASE),--base $(BASE)) $(OPTIONS)
-
-compare-%:
-	@benches/run $* $(BASE) $(OPTIONS)

@@ -1,6 +1,6 @@
 """Run jobs of five steps while their workers are killed, paused and cut off, and leaders killed.
 
-    make test-jobs OPTIONS='--jobs 10000'
+    tests/long/optimized jobs_under_faults --jobs 10000
 
 It needs root, `ip` and `nft`, and runs in a network namespace of its own. Up to three workers at a
 time have a fault, for half to twice the session timeout. Each step returns the fencing token of its
