@@ -1,1 +1,0 @@
-"""Runs the tests of an earlier release against this build."""
