@@ -74,7 +74,7 @@ class BaseProxy(Subscriptable):
         self._use(client)
 
     def _borrow_session(self, client: Client) -> None:
-        self._ownership = Ownership.of_borrower()
+        self._ownership = Ownership.BORROWED
         self._use(client)
 
     async def _return_session(self) -> None:

@@ -1,9 +1,8 @@
 """Implements `for` loops over the proxies of `proxy_for`, `connect` and `concoord object`.
 
-A loop first asks the replicas to run the object's own `__iter__`. That needs release 2.3, and a
-token that may read attributes. If the replicas refuse, the loop falls back on `proxy[0]`,
-`proxy[1]` and so on, as Python does for any class that has only `__getitem__`. With
-`CONCOORD_COMPAT=2.2`, a loop always uses these indexes.
+A loop first asks the replicas to run the object's own `__iter__`. That needs a token that may read
+attributes. If the replicas refuse, the loop falls back on `proxy[0]`, `proxy[1]` and so on, as
+Python does for any class that has only `__getitem__`.
 """
 
 from __future__ import annotations
@@ -13,7 +12,6 @@ import itertools
 from typing import TYPE_CHECKING, Any
 
 from concoord._base.block import refuse_in_block
-from concoord._base.compat import follows_2_2
 from concoord._base.facets import MISSING, Facet, Reach, declared, reach_of
 from concoord._base.program_warnings import show
 from concoord.exception import AccessDeniedError, NoSuchMethodError, ResultTooLargeError
@@ -31,8 +29,6 @@ Such a run suggests that `__getitem__` returns a default for every key, so the l
 def iterate(proxy: Any) -> Iterator[Any]:
     """Return an iterator over the items of a proxy's object. This is the proxy's `__iter__`."""
     refuse_in_block("a loop over a proxy")
-    if follows_2_2():
-        return _by_index_without_limit(proxy)
     cls = proxy._concoord_class  # noqa: SLF001 - private to users, not to this package
     if cls is not None and declared(cls, "__iter__") is None:
         raise TypeError(f"{cls.__name__!r} object is not iterable")
@@ -40,18 +36,15 @@ def iterate(proxy: Any) -> Iterator[Any]:
         return _by_index(proxy)
     try:
         return iter(_own_items(proxy, cls))
-    except (AccessDeniedError, NoSuchMethodError, ResultTooLargeError) as error:
+    except (AccessDeniedError, NoSuchMethodError, ResultTooLargeError):
         if cls is not None and issubclass(cls, collections.abc.Mapping):
-            if isinstance(error, NoSuchMethodError):
-                message = f"a loop over {cls.__name__} needs release 2.3 on all replicas"
-                raise NoSuchMethodError(message) from None
             raise
     if cls is None or declared(cls, "__iter__") is not MISSING:
         warning = (
             f"this loop reads the items at the indexes of {type(proxy).__name__} (0, 1, 2, ...), "
             "because the cluster did not run its __iter__ or the result was too large. The order "
             "may differ. If the class has an __iter__, that method needs a token with "
-            "--attributes, and release 2.3 on all replicas"
+            "--attributes"
         )
         show([warning])
     return _by_index(proxy)
@@ -72,19 +65,14 @@ def _own_items(proxy: Any, cls: type | None) -> list[Any]:
 def _by_index(proxy: Any) -> Iterator[Any]:
     last = MISSING
     equal = 0
-    for index, item in enumerate(_by_index_without_limit(proxy)):
-        equal = equal + 1 if repr(item) == last else 0
-        last = repr(item)
-        if equal == EQUAL_ITEMS_MAX and not (hasattr(proxy, "__len__") and index < len(proxy)):
-            name = type(proxy).__name__
-            raise TypeError(f"a loop over {name} would never end: give the class an __iter__")
-        yield item
-
-
-def _by_index_without_limit(proxy: Any) -> Iterator[Any]:
     for index in itertools.count():
         try:
             item = proxy[index]
         except (IndexError, StopIteration):
             return
+        equal = equal + 1 if repr(item) == last else 0
+        last = repr(item)
+        if equal == EQUAL_ITEMS_MAX and not (hasattr(proxy, "__len__") and index < len(proxy)):
+            name = type(proxy).__name__
+            raise TypeError(f"a loop over {name} would never end: give the class an __iter__")
         yield item

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import enum
 
-from concoord._base.compat import Compat
 from concoord._concoord import Client
 from concoord.exception import ConcoordError
 
@@ -25,11 +24,6 @@ class Ownership(enum.Enum):
     BORROWED = enum.auto()
     RETURNED = enum.auto()
     """The proxy has borrowed the session, and is closed."""
-
-    @classmethod
-    def of_borrower(cls) -> Ownership:
-        """Return the ownership of a new borrower. In release 2.0, any proxy ends its session."""
-        return cls.OWNED if Compat.from_env() is Compat.V2_0 else cls.BORROWED
 
 
 def closed_client(proxy: type, like: Client) -> Client:

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
 
 from concoord._base import hooks
 from concoord._base.argument_types import check_callable, check_type, wrong_type
-from concoord._base.compat import Compat, follows_2_2
 from concoord._base.duration import Duration, to_seconds
 from concoord._base.index import AN_INDEX, Index
 from concoord._base.old_names import keep_old_name
@@ -113,7 +112,7 @@ class Session:
         elif reads != "leader":
             message = f"reads must be 'leader' or 'followers', not {reads!r}"
             raise ValueError(message)
-        if not lazy and (timeout is _NO_TIMEOUT_GIVEN or follows_2_2()):
+        if not lazy and timeout is _NO_TIMEOUT_GIVEN:
             self._client = Client(bootstrap, seconds, None)
             return
         self._client = Client.patient(bootstrap, seconds)
@@ -680,8 +679,6 @@ class AsyncSession(Session):
 def connection_arguments(bootstrap: str, timeout: Duration) -> tuple[str, float]:
     """Check the first two arguments of a proxy or a session. Return them as `Client` takes them."""
     check_type("bootstrap", bootstrap, str, "a str such as '10.0.0.1:14000,10.0.0.2:14000'")
-    # Report an invalid value now, and not when it first matters.
-    Compat.from_env()
     # Replicas use ports from 14000 on, so such a timeout is probably a misplaced port. 14400 is the
     # exception, since it is four hours.
     is_like_port = type(timeout) is int and timeout in range(14000, 15000) and timeout != 14400

@@ -15,7 +15,6 @@ import sys
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._base.compat import follows_2_2
 from concoord._base.interface import CREATE, INIT, parameters_of
 from concoord._concoord import decode, encode_quietly
 from concoord._host.runtime.determinism import Apart, unguarded
@@ -61,8 +60,6 @@ def fit_local(
     Each argument is encoded and decoded, to see whether a worker would get a stand-in for it. If
     the stand-in can't be converted, the original argument is kept.
     """
-    if follows_2_2():
-        return given
 
     def convert(value: Any, place: _Place) -> Any:
         try:

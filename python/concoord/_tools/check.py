@@ -4,7 +4,7 @@ The check reads the class and all definitions that it reaches, and applies the r
 `check_rules` to each node of their syntax trees. Then it creates an object and pickles it.
 
 A note is about code that is slow, or may be wrong. Notes go to standard error, and affect no exit
-code. If `CONCOORD_COMPAT` names a release, the findings of later rules are notes.
+code.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ import re
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._base.compat import Compat
 from concoord._base.index import indexes_of
 from concoord._base.interface import is_explicit
 from concoord._host.code import signatures
@@ -70,13 +69,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
         gc.freeze()
         # An upgrade starts this process early, and names the classes once a worker has loaded them.
         options.classes = sys.stdin.buffer.read().decode().splitlines()
-    compat = Compat.from_env()
     try:
         # Imports and constructors may print.
         with contextlib.redirect_stdout(sys.stderr):
             classes = [cls for name in options.classes for cls in load_classes(name)]
             find = _warnings if options.warnings else check
-            found = sorted({each for cls in classes for each in find(cls, compat)})
+            found = sorted({each for cls in classes for each in find(cls)})
     except LoadError as error:
         complain(parser.prog, error)
         return 4
@@ -84,7 +82,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         for each in found:
             write(one_line(f"{each.file}:{each.line}: {each.problem}. {each.remedy}"))
         return 14 if found else 0
-    for note in sorted({each for cls in classes for each in _notes(cls, compat)}):
+    for note in sorted({each for cls in classes for each in _notes(cls)}):
         write(_text(note), sys.stderr)
     if options.json:
         text = json.dumps([each._asdict() for each in found], indent=2)
@@ -94,9 +92,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return 14 if found else 0
 
 
-def check(cls: type, compat: Compat = Compat.LATEST) -> list[Finding]:
+def check(cls: type) -> list[Finding]:
     """Return the findings of a class, at most one for each line."""
-    program = Program(cls, compat)
+    program = Program(cls)
     if not program.classes:
         message = f"{cls.__qualname__} can't be checked: its `class` statement was not found"
         raise LoadError(message)
@@ -109,12 +107,12 @@ def check(cls: type, compat: Compat = Compat.LATEST) -> list[Finding]:
     return _first_of_each_line(found)
 
 
-def _warnings(cls: type, compat: Compat) -> list[Finding]:
+def _warnings(cls: type) -> list[Finding]:
     """Return the findings to show at a first start or an upgrade.
 
     Findings that the worker reports itself are left out.
     """
-    program = Program(cls, compat)
+    program = Program(cls)
     if not program.classes:
         return []
     found = [*_in_source(program, cls), *_known_secrets(program, cls), *_unstable_jobs(program)]
@@ -129,12 +127,9 @@ def _in_source(program: Program, cls: type) -> Iterator[Finding]:
     for node in program.reached():
         for rule, problem in faults(program, node):
             yield from _report(program, node, rule, problem)
-    if program.compat is Compat.V2_0:
-        return
-    if not program.compat.includes(Compat.V2_2):
-        for node in program.reached():
-            for rule, problem in check_state.faults(program, node):
-                yield from _report(program, node, rule, problem)
+    for node in program.reached():
+        for rule, problem in check_state.faults(program, node):
+            yield from _report(program, node, rule, problem)
     for node, problem in Gets(program, cls).failing():
         yield from _report(program, node, "atomic", problem)
     for method, rule, problem in signatures.faults(cls):
@@ -150,11 +145,8 @@ def _in_indexes(program: Program, cls: type, sample: Any) -> Iterator[Finding]:
             yield from _report(program, _definition(program, name), "index", str(error))
 
 
-def _notes(cls: type, compat: Compat) -> Iterator[Finding]:
+def _notes(cls: type) -> Iterator[Finding]:
     program = Program(cls)
-    if compat is not program.compat:
-        for each in set(_in_source(program, cls)) - set(_in_source(Program(cls, compat), cls)):
-            yield each._replace(problem=f"note: {each.problem}")
     for node, problem in Gets(program, cls).doubtful():
         yield from _report(program, node, "atomic", problem)
     for node in program.reached():

@@ -13,7 +13,6 @@ import re
 import sys
 from typing import TYPE_CHECKING, Any
 
-from concoord._base.compat import Compat
 from concoord._client import proxy
 from concoord._host.code import signatures
 from concoord._host.code.classes import GUARDS_HOOK
@@ -61,7 +60,8 @@ NAMES = [
     ("host", "differs between replicas", r"""input | platform\.\w+ | getpass\.\w+
         | os\.(environb?|get(envb?|p?pid|e?[ug]id|cwd|login|loadavg)|uname|cpu_count|times)
         | os\.path\.(expand\w+|abspath) | pathlib\.Path\.(home|cwd) | socket\.get(hostname|fqdn)
-        | sys\.(argv|stdin|executable|getrefcount|getsizeof) | (gc|resource|threading)\.get\w+"""),
+        | sys\.(argv|stdin|executable|getrefcount|getsizeof) | (gc|resource|threading)\.get\w+
+        | pydantic_settings\.BaseSettings"""),
     ("address", "returns a memory address, which differs between replicas", "id"),
     ("file", "uses the files of one host", r"""(shutil|tempfile)\.[a-zNST]\w+ | glob\.i?glob
         | ((io|os|codecs|gzip|bz2|lzma|tarfile|shelve|dbm)\.)?open | sqlite3\.connect
@@ -77,13 +77,8 @@ NAMES = [
         | threading\.(Thread|Timer) | _thread\.start\w+ | concurrent\.futures\.\w+Executor"""),
     ("sleep", "waits, but time does not pass during a call", r"(time|asyncio)\.sleep"),
     ("finalizer", "runs at a different time on each replica", r"weakref\.finalize"),
-]  # fmt: skip
-NAMES_SINCE_2_1 = [
-    ("host", "differs between replicas", r"pydantic_settings\.BaseSettings"),
     ("clock", "reads the clock of one host, so a repeated call may end differently",
         r"pydantic(\.types)?\.(Past|Future)Date(time)?"),
-]  # fmt: skip
-NAMES_SINCE_2_3 = [
     ("random", "uses a generator that is not replicated", r"""numpy\.random\.(?!default_rng$)[a-z_]+
         | torch\.(rand\w*|normal|bernoulli|multinomial)"""),
     ("random", "draws other random numbers on each replica", r"""bcrypt\.gensalt
@@ -91,7 +86,6 @@ NAMES_SINCE_2_3 = [
         | cryptography\.hazmat\.primitives\.asymmetric\.[\w.]+\.generate(_private_key)?"""),
 ]  # fmt: skip
 PROXY_FUNCTIONS = r"concoord\.(connect|Session|(aio\.)?proxy_for)"
-PROXY_FUNCTIONS_2_0 = r"concoord\.(connect|proxy_for)"
 PROXY_MODULES = r"concoord\.(proxy|aio)\.[\w.]+"
 UNPICKLABLE = r"""threading\.(R?Lock|Condition|Event|\w*Semaphore|Barrier|local) | queue\.\w*Queue
     | weakref\.(ref|proxy|Weak\w+) | open | memoryview | types\.MappingProxyType"""
@@ -165,24 +159,13 @@ def _check_name(program: Program, node: ast.AST) -> Iterator[Fault]:
         owner = value_of(program, node.value)
         cls = program.resolve(owner.func) if isinstance(owner, ast.Call) else ""
         name = f"{cls}().{node.attr}" if cls else f".{node.attr}"
-    is_2_0 = program.compat is Compat.V2_0
-    for rule, problem, pattern in _names_of(program.compat):
+    for rule, problem, pattern in NAMES:
         if name and matches(pattern, name):
             yield rule, f"{name} {problem}"
-    if not is_2_0 and _reads_numpy_clock(program, node):
+    if _reads_numpy_clock(program, node):
         yield "clock", f"{ast.unparse(node)} reads the clock of one host"
-    functions = PROXY_FUNCTIONS_2_0 if is_2_0 else PROXY_FUNCTIONS
-    if matches(functions, name) or (not is_2_0 and _is_proxy(name)):
+    if matches(PROXY_FUNCTIONS, name) or _is_proxy(name):
         yield "network", f"{name} calls a cluster, which a method can't do"
-
-
-def _names_of(compat: Compat) -> list[tuple[str, str, str]]:
-    """Return the rules for names that a release has."""
-    if compat is Compat.V2_0:
-        return NAMES
-    if compat.includes(Compat.V2_2):
-        return NAMES + NAMES_SINCE_2_1
-    return NAMES + NAMES_SINCE_2_1 + NAMES_SINCE_2_3
 
 
 def _reads_numpy_clock(program: Program, node: ast.AST) -> bool:
@@ -211,17 +194,16 @@ def _is_proxy(name: str) -> bool:
 def _check_readonly(program: Program, node: ast.expr) -> Iterator[Fault]:
     for method in program.enclosing(node, ast.FunctionDef):
         marks = map(program.resolve, method.decorator_list)
-        is_guard = method.name == GUARDS_HOOK and program.compat is not Compat.V2_0
         if "concoord.readonly" in marks and _changes_self(program, node, {method}):
             yield "readonly", f"{method.name} is marked @readonly, but changes the object"
-        elif is_guard and _changes_self(program, node, {method}):
+        elif method.name == GUARDS_HOOK and _changes_self(program, node, {method}):
             yield "guard", f"{GUARDS_HOOK} must only read, but changes the object"
 
 
 def _changes_self(program: Program, node: ast.AST, seen: set[ast.AST]) -> bool:
     match node:
         case ast.Call(function) if matches(CHANGING_CALLS, program.resolve(function)):
-            return program.compat is not Compat.V2_0
+            return True
         case ast.Call(ast.Attribute(ast.Name("self"), name)):
             for method in program.members(classes_at(program, node), name):
                 nodes = [] if method in seen else ast.walk(method)

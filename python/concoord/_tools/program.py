@@ -11,7 +11,6 @@ import sys
 from collections import defaultdict
 from typing import TYPE_CHECKING, TypeVar
 
-from concoord._base.compat import Compat
 from concoord._host.code.fingerprint import is_compared
 
 if TYPE_CHECKING:
@@ -27,10 +26,8 @@ SCOPES = (*FUNCTIONS, ast.ClassDef, ast.Module)
 class Program:
     """The syntax trees of a class, of its base classes, and of the user's modules."""
 
-    def __init__(self, cls: type, compat: Compat = Compat.LATEST) -> None:
+    def __init__(self, cls: type) -> None:
         """Read the modules of the class and its bases. Other modules are read on demand."""
-        self.compat = compat
-        """The release whose rules apply."""
         self.parent: dict[ast.AST, ast.AST] = {}
         self.module_of: dict[ast.AST, str] = {}
         self._trees: dict[str, ast.Module] = {}

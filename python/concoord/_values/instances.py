@@ -93,7 +93,7 @@ flag, and so is not converted. The worker resets the flag before each call.
 """
 
 _KEEP_MARK = "keep"
-"""The value of `own_copies.ATTRIBUTE` in the arguments of a client with `CONCOORD_COMPAT=2.2`.
+"""A value of `own_copies.ATTRIBUTE` that the arguments in logs of cluster version 5 may have.
 
 `keep_mark.rs` in `concoord-protocol` describes the mark.
 """

@@ -2,8 +2,6 @@
 
 If the name and the offset disagree, the offset counts. So a receiver that lacks the zone, or whose
 rules for the zone give another offset, gets the same moment and local time with a fixed offset.
-
-A client with `CONCOORD_COMPAT=2.2` sends no names, and ignores the names that it receives.
 """
 
 from __future__ import annotations
@@ -13,7 +11,6 @@ import re
 import sys
 
 from concoord._base import hooks, program_warnings, rules
-from concoord._base.compat import follows_2_2
 from concoord._values import caller_warnings
 
 _NAME = re.compile(r"[A-Z][\w+-]{0,30}(?:/[A-Z][\w+-]{0,30}){0,2}", re.ASCII)
@@ -30,7 +27,7 @@ def suffix(time: datetime.datetime) -> str:
         # the arguments of a built-in object within a hosted object are encoded, too.
         return ""
     name = _name_of(time)
-    if name is None or follows_2_2():
+    if name is None:
         return ""
     if time.replace(fold=0).utcoffset() != time.replace(fold=1).utcoffset():
         # In Python, such a time with its zone equals no time with another zone. So it would not
@@ -82,8 +79,6 @@ def parse(text: str) -> datetime.datetime:
         return datetime.datetime.fromisoformat(text)
     moment, _, name = text.removesuffix("]").partition("[")
     fixed = datetime.datetime.fromisoformat(re.sub("Z$", "+00:00", moment))
-    if follows_2_2():
-        return fixed
     if (zone := _zone(name)) is not None:
         # In a repeated or skipped hour, the offset tells which `fold` is meant.
         for fold in 0, 1:
