@@ -1,4 +1,4 @@
-"""Values such as a `deque` or a numpy array can be sent. Clients of older releases get an error."""
+"""Values such as a `deque` or a numpy array can be sent."""
 
 from __future__ import annotations
 
@@ -11,14 +11,13 @@ import numpy as np
 import pytest
 from market import Clerk
 from support.frames import Raised, WorkerProcess
-from support.raw_client import RAISED, RawClient
 
 import concoord
 from concoord import decode, encode
 from concoord._concoord import plain_json
 from concoord._host.json.results import plain
 from concoord._values import common
-from concoord.exception import PartlyRunError, TooLargeError
+from concoord.exception import TooLargeError
 from concoord.proxy import Map
 from concoord.standin import Origin, Record
 from concoord.testing import Cluster
@@ -139,20 +138,6 @@ def test_exception_keeps_the_repr_of_a_common_value(db):
     with pytest.raises(ValueError, match="deque") as raised:
         db.get(Clerk).fail()
     assert raised.value.args == ("deque([1])",)
-
-
-@pytest.mark.parametrize(
-    ("method", "kind"),
-    [("recent", "collections.deque"), ("keys", "dict_keys"), ("lazy", "generator")],
-)
-def test_older_client_gets_the_error_of_its_release(address, method, kind):
-    with contextlib.closing(RawClient(address, version=3)) as client:
-        error = decode(client.call("", method, ending=RAISED))
-    # The method is not atomic, so its changes stay, and the error is marked `PartlyRunError`. A
-    # real older client would ignore that mark.
-    assert isinstance(error, TypeError)
-    assert isinstance(error, PartlyRunError)
-    assert str(error) == f"the result: cannot encode {kind}. This kind of result needs release 2.3"
 
 
 @pytest.mark.heavy

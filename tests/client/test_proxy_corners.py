@@ -1,4 +1,4 @@
-"""Corner cases of proxies: programs written for 2.2, `@internal` aliases, and lost changes."""
+"""Corner cases of proxies: loops by index, `@internal` aliases, and lost changes."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def name():
     return str(uuid.uuid4())
 
 
-def test_loop_with_an_older_token_uses_indexes_except_for_a_mapping(address, tmp_path):
+def test_loop_with_a_token_without_attributes_uses_indexes_except_for_a_mapping(address, tmp_path):
     command = [sys.executable, "-m", "concoord", "key", "client", "web", "--call", "*"]
     path = tmp_path / "token"
     path.touch(0o600)
@@ -117,7 +117,7 @@ def test_empty_arrays_count_with_their_rows():
 
 
 @pytest.mark.parametrize("cls", [Basket, Tray])
-def test_chained_calls_reach_a_dataclass_and_older_proxies_get_a_copy(db, name, cls):
+def test_chained_calls_reach_a_dataclass_and_other_proxies_get_a_copy(db, name, cls):
     proxy = db.get(cls, name)
     assert proxy.add("a").add("b") is proxy
     with db.transaction() as block:

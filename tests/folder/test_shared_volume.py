@@ -79,11 +79,10 @@ def test_commands_workers_and_children_reach_the_replica_of_another_container(
 def test_folder_works_without_its_socket_and_by_its_bare_address(project: Project) -> None:
     with project.running(OPEN) as program:
         assert program.ask("cart.add(1)") == "1"
-        # A program of release 2.3 connects like this.
         address = program.ask("db._client.bootstrap").partition("?")[0]
         with concoord.Session(address) as session:
             assert list(session.objects("shop.Cart")) == ["ada"]
-        # A replica of that release has no socket, and neither has one on some file systems.
+        # On some file systems, a replica has no socket.
         (socket,) = sockets_in(project.data)
         socket.unlink()
         assert project.output(OPEN + "print(cart.add(2))") == "2"

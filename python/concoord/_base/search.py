@@ -244,10 +244,7 @@ class Search(NamedTuple):
         return search
 
     def arguments(self) -> dict[str, Any]:
-        """Return the keyword arguments to send.
-
-        A field that has its default is omitted, since an older worker refuses an unknown field.
-        """
+        """Return the keyword arguments to send: the fields that differ from their defaults."""
         fields = self._asdict()
         for name, default in self._field_defaults.items():
             if type(fields[name]) is type(default) and fields[name] == default:

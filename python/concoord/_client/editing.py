@@ -10,7 +10,6 @@ from concoord._base.interface import EDIT
 from concoord._client.object_proxy import BaseObjectProxy
 from concoord._client.remote_existence import BLOCKING, proxy_parts
 from concoord._values.in_process import InProcess
-from concoord.exception import NoSuchMethodError
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Coroutine
@@ -19,8 +18,6 @@ if TYPE_CHECKING:
     from concoord._client.awaited_proxy import AwaitedProxy
 
     Awaited = aio.Proxy | AwaitedProxy[Any]
-
-_TOO_OLD = "concoord.edit works only once all replicas run release 2.4 or later"
 
 
 @overload
@@ -64,10 +61,7 @@ def edit(
         arguments["expect"] = _as_dict("expect", expect)
     if isinstance(proxy, InProcess):
         return proxy._concoord_edit(arguments)  # noqa: SLF001 - private to users, not to this package
-    try:
-        sent = _send(proxy, arguments)
-    except NoSuchMethodError as error:
-        raise _explained(error) from None
+    sent = _send(proxy, arguments)
     return sent if isinstance(proxy, BLOCKING) or open_block() is not None else _awaited(sent)
 
 
@@ -87,12 +81,5 @@ def _send(proxy: Any, arguments: dict[str, Any]) -> Any:
 
 
 async def _awaited(sent: Awaitable[None]) -> None:
-    try:
-        await sent
-    except NoSuchMethodError as error:
-        raise _explained(error) from None
-
-
-def _explained(error: NoSuchMethodError) -> NoSuchMethodError:
-    """Replicas before cluster version 5 take an edit for the call of a private method."""
-    return NoSuchMethodError(_TOO_OLD) if EDIT in str(error) else error
+    """Return a coroutine, which `asyncio.run` and `create_task` need."""
+    await sent

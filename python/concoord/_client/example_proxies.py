@@ -10,12 +10,6 @@ if TYPE_CHECKING:
 EXAMPLES = ("Bank", "BinaryTree", "JobManager", "MeshMembership", "NameserverCoord", "Stack")
 
 
-def with_truth(proxy: Any, cls: type) -> None:
-    """Make the proxy of an example true without a call. The source of 2.0 lacks `__bool__`."""
-    if cls.__name__ in EXAMPLES and cls.__module__.startswith("concoord.object."):
-        proxy.__bool__ = lambda _self: True
-
-
 def with_awaited_operators(proxy: Any, cls: type) -> Any:
     """Allow `await proxy.__len__()` and `await proxy.__contains__(x)`, if the class has them."""
     if hasattr(cls, "__len__"):

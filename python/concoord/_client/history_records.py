@@ -16,7 +16,7 @@ from concoord._base.block import refuse_in_block
 from concoord._base.duration import Duration, to_seconds
 from concoord._client import class_identity
 from concoord._concoord import OtherReplicas, history_page
-from concoord.exception import HistoryLostError, NoHistoryError, NoSuchMethodError
+from concoord.exception import HistoryLostError, NoHistoryError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -261,9 +261,6 @@ def _reading() -> Iterator[_Reading]:
         yield reading
     except NoHistoryError as error:
         reading.reason = str(error)
-    except NoSuchMethodError:
-        message = "the replica keeps no history: it runs release 2.0"
-        raise NoHistoryError(message) from None
 
 
 def _time(milliseconds: int) -> datetime:

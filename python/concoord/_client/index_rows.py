@@ -11,7 +11,6 @@ from concoord._client import class_identity
 from concoord._client.blocking import finish
 from concoord._client.object_names import class_client
 from concoord._client.search_pages import Pages
-from concoord.exception import NoSuchMethodError, RefusedError
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -78,11 +77,8 @@ class Rows(Pages, Generic[R_co]):
     async def _read(self, search: Search, is_awaited: bool) -> Any:
         refuse_in_transaction("a search for objects")
         self._client = await class_identity.resolved(self._client, is_awaited=is_awaited)
-        try:
-            if not is_awaited:
-                return self._client.call(FIND, **search.arguments())
-            from concoord._client.loop_calls import call  # it imports asyncio
+        if not is_awaited:
+            return self._client.call(FIND, **search.arguments())
+        from concoord._client.loop_calls import call  # it imports asyncio
 
-            return await call(self._client, FIND, (), search.arguments())
-        except NoSuchMethodError:
-            raise RefusedError("indexes need cluster version 3: see `concoord status`") from None
+        return await call(self._client, FIND, (), search.arguments())

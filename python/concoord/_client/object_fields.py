@@ -84,11 +84,8 @@ async def _awaited(sent: Awaitable[Any]) -> Any:
 
 @contextlib.contextmanager
 def _explained() -> Iterator[None]:
-    """Replace the error of a cluster that takes the call for the read of a missing attribute."""
+    """Replace the error of a built-in object, which takes the call for an unknown method."""
     try:
         yield
     except AttributeError:
-        raise RefusedError(
-            "concoord.fields needs an object of a hosted class, and cluster version 5: see "
-            "`concoord status`"
-        ) from None
+        raise RefusedError("concoord.fields needs an object of a hosted class") from None

@@ -62,7 +62,7 @@ class ObjectNames:
         self._is_model = hasattr(cls, "model_fields")
         self._client = class_client(client, cls)
         self._prefix, self._is_exact = prefix, False
-        self._after = max(after or "", _before(prefix)) if prefix else after
+        self._after = after
         self._left = sys.maxsize if limit is None else min(limit, sys.maxsize)
         self._page: collections.deque[str] = collections.deque()
 
@@ -133,16 +133,12 @@ class ObjectNames:
         return self._class, after, self._prefix, self._left, self._is_exact
 
     def _advance(self, page: list[tuple[str, str]]) -> None:
-        # Release 2.0 ignores the prefix and the limit.
-        names = [name for _, name in page if self._matches(name)][: self._left]
-        self._page.extend(names)
-        self._left -= len(names)
-        self._after = last = page[-1][1] if page else None
-        if last is None or (last > self._prefix and not self._matches(last)):
+        if not page:
             self._left = 0
-
-    def _matches(self, name: str) -> bool:
-        return name == self._prefix if self._is_exact else name.startswith(self._prefix)
+            return
+        self._page.extend(name for _, name in page)
+        self._left -= len(page)
+        self._after = self._page[-1]
 
 
 def class_client(client: Client, cls: object) -> Client:
@@ -166,10 +162,3 @@ def _dotted_name(cls: object) -> str:
 def _proxy_class(class_name: str) -> type:
     """Return a minimal proxy class. It has only the class name, which `Client` reads."""
     return type(class_name.rpartition(".")[2], (), {"_class": class_name})
-
-
-def _before(text: str) -> str:
-    """Return a string that sorts just before `text`. Only names with U+10FFFF lie between."""
-    # Surrogates can't be sent.
-    previous = 0xD7FF if text[-1] == "\ue000" else ord(text[-1]) - 1
-    return text[:-1] if previous < 0 else text[:-1] + chr(previous) + chr(sys.maxunicode)

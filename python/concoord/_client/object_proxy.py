@@ -189,8 +189,8 @@ def explained(error: NoSuchMethodError, cls: type, method: str) -> NoSuchMethodE
         return error
     return NoSuchMethodError(
         f"clients can't use {cls.__name__}.{Facet.of(method).name}. Possible reasons: it is marked "
-        "@concoord.internal; it is another name for a method marked @concoord.unrecorded; the "
-        "cluster runs another version of the class; or a replica is older than release 2.3"
+        "@concoord.internal; it is another name for a method marked @concoord.unrecorded; or the "
+        "cluster runs another version of the class"
     )
 
 

@@ -19,7 +19,6 @@ from concoord._client import class_identity, iteration, tracing
 from concoord._client.base_proxy import BaseProxy, check_token
 from concoord._client.batch import Batch
 from concoord._client.blocking import finish
-from concoord._client.example_proxies import with_truth
 from concoord._client.object_names import ObjectNames
 from concoord._client.object_proxy import BaseObjectProxy, ObjectProxy
 from concoord._client.session import Session, connection_arguments
@@ -409,7 +408,6 @@ def _proxy_class(cls: type, module: str, _functions: object) -> Any:
     class_identity.defining_name(cls)
     proxy = class_from(interface_of(cls), Proxy, module)
     proxy._concoord_class = cls  # noqa: SLF001 - private to users, not to this package
-    with_truth(proxy, cls)
     return proxy
 
 

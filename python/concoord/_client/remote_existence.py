@@ -12,7 +12,6 @@ from concoord._client.blocking import finish
 from concoord._client.object_names import ObjectNames
 from concoord._client.object_proxy import BaseObjectProxy, ObjectProxy, sendable
 from concoord._client.proxy import Proxy
-from concoord.exception import NoSuchMethodError, RefusedError
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -94,12 +93,8 @@ async def _remove_with_cascade(client: Client, operation: str, *, is_awaited: bo
     async def call(through: Client, method: str) -> Any:
         return await _awaited(through, method, (), {}) if is_awaited else through.call(method)
 
-    try:
-        # Ask once beforehand, so that nothing is removed if the cluster can't answer.
-        await call(unguarded, HAS_CASCADE)
-    except NoSuchMethodError:
-        message = "remove(wait=True) needs cluster version 5: see `concoord status`, or omit wait"
-        raise RefusedError(message) from None
+    # Ask once beforehand, so that nothing is removed if the token lacks the right to ask.
+    await call(unguarded, HAS_CASCADE)
     existed = await call(client, operation)
     while await call(unguarded, HAS_CASCADE):
         if is_awaited:

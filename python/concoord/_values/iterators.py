@@ -68,8 +68,8 @@ class Substitute:
 def substitute(original: Any, value: Any) -> Substitute:
     """Wrap `value`, which is sent in place of the result `original`.
 
-    The wrapper's class has the name of the original's class. A client of release 2.2 can't get such
-    a result, and its error must name that class, as it did in that release.
+    The wrapper's class has the name of the original's class. A token without `--attributes` may not
+    get such a result, and the error names that class.
     """
     return _substitute_class(str(type(original).__module__), type(original).__qualname__)(value)
 

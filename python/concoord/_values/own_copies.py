@@ -17,7 +17,7 @@ from concoord._concoord import TRANSACTION_CALLS_MAX
 ATTRIBUTE = "__class__"
 """Marks the copy of the called object. It is not compared with the fields.
 
-Clients of earlier releases ignore it, because every class already has an attribute of this name.
+No field can have this name, because every class already has such an attribute.
 """
 
 _copies: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()

@@ -85,10 +85,12 @@ def _stored_code(opening: Opening) -> _StoredCode:
 def _local_files(opening: Opening, stored: _StoredCode) -> dict[str, Path]:
     """Return the local file that an import would find, for each stored file that exists here.
 
-    A file that is missing here does not count, because another program may have installed it.
+    A file that is missing here does not count, because another program may have installed it. The
+    files of ready-made classes don't count either, because the leader upgrades them.
     """
     roots = [*opening.launcher.module_path, _PACKAGE_ROOT, Path.cwd()]
-    found = {file: _root_of(file, roots) for file in stored.sources if not code_notes.is_note(file)}
+    files = (it for it in stored.sources if not code_notes.is_note(it))
+    found = {it: _root_of(it, roots) for it in files if not it.startswith("concoord/object/")}
     return {file: root / file for file, root in found.items() if root is not None}
 
 

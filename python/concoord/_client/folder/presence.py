@@ -143,8 +143,7 @@ def _enter(folder: Folder, client: Client, classes: Sequence[str]) -> Opening:
             _wait_for_replica(launcher, folder, classes, client.timeout)
     except FolderError:
         if is_first_time:
-            # Remove the subfolder `concoord-open` that was just created. A replica of an earlier
-            # release would refuse a data folder that contains it.
+            # Leave the folder as it was, so that the program that has written it can still use it.
             _remove_own_files(folder)
         raise
     presence.watch()
@@ -178,7 +177,7 @@ def _no_answer(folder: Folder) -> FolderError:
         return FolderError(f"{text}: end the programs that have the folder open, and try again")
     return FolderError(
         f"{text}, and has no socket in the folder. To share the folder with another container, "
-        "install ConCoord 2.4 or later in both, and use a volume that supports Unix sockets"
+        "use a volume that supports Unix sockets"
     )
 
 
