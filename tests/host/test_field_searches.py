@@ -157,7 +157,7 @@ def test_other_mistakes_are_errors(db):
         concoord.fields(db.get(Masked))
 
 
-@pytest.mark.parametrize("owner", [concoord, concoord.Session, aio.Session, LocalObjects])
+@pytest.mark.parametrize("owner", [concoord.Session, aio.Session, LocalObjects])
 def test_help_lists_the_options_of_a_search(owner):
     assert "fields" in inspect.signature(owner.find).parameters
     assert "counts" in inspect.signature(owner.distinct).parameters

@@ -1,17 +1,15 @@
 """The options, the result rows and the limits of a search.
 
 Sessions, hosted methods and `LocalObjects` each have the functions `find`, `count` and `distinct`.
-This module is the only place that lists the options of these functions. `CountOptions` and its
-subclasses say which function takes an option. `Search` gives each option its default, checks its
-value, and is what a client sends.
+`CountOptions` and its subclasses say which function takes an option. `Search` checks the values, and
+is what a client sends.
 """
 
 from __future__ import annotations
 
 import functools
-import inspect
 import math
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict
 
 from concoord._base import rules
 from concoord._base.argument_types import check_type
@@ -43,10 +41,8 @@ _VALUES_MAX = 512
 
 _CURSOR_CHARS_MAX = 8192
 
-F = TypeVar("F", bound="Callable[..., Any]")
-
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     Where = Iterable[Sequence[object]]
     """The type of `where=`: a list of conditions, such as `[(Article.by_tag, "tea")]`.
@@ -281,17 +277,6 @@ class Search(NamedTuple):
         # This takes half the time of `Row._make`.
         create = functools.partial(tuple.__new__, Row if self.fields is None else FieldsRow)
         return map(create, page)
-
-
-def with_search_options(function: F) -> F:
-    """Let `help` and `inspect.signature` list the `**options` of `find`, `count` or `distinct`."""
-    signature = inspect.signature(function)
-    *parameters, _ = signature.parameters.values()
-    for name in _OPTIONS[function.__name__]:
-        default = Search._field_defaults[name]
-        parameters.append(inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default))
-    vars(function)["__signature__"] = signature.replace(parameters=parameters)
-    return function
 
 
 def are_single(values: Iterable[object]) -> bool:

@@ -15,7 +15,7 @@ from concoord._base.duration import Duration, to_seconds
 from concoord._base.index import AN_INDEX, Index
 from concoord._base.old_names import keep_old_name
 from concoord._base.program_warnings import warn
-from concoord._base.search import Search, only_name, with_search_options
+from concoord._base.search import Search, only_name
 from concoord._client import object_proxy
 from concoord._client.blocking import finish
 from concoord._client.event_readers import OF_CLASS, AsyncEvents, Events
@@ -26,10 +26,10 @@ from concoord._client.object_names import ObjectNames, _dotted_name, class_clien
 from concoord._client.session_batch import Batch
 from concoord._client.transaction import Transaction
 from concoord._concoord import Client
-from concoord._values.forwarding import NOT_GIVEN, with_usual_signature
+from concoord._values.forwarding import NOT_GIVEN
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from datetime import datetime
 
     from duckdb import DuckDBPyRelation
@@ -37,12 +37,11 @@ if TYPE_CHECKING:
 
     from concoord._base.index import IndexOf
     from concoord._base.search import (
-        CountOptions,
-        DistinctOptions,
         FieldsRow,
         FindFieldsOptions,
         FindOptions,
         Row,
+        Where,
     )
     from concoord._client.awaited_proxy import AwaitedProxy
     from concoord._values.forwarding import ObjectName
@@ -188,7 +187,6 @@ class Session:
         """
         return self._client.health()[2]
 
-    @with_usual_signature
     def get(self, cls: type[T], name: ObjectName = NOT_GIVEN, /, **arguments: Any) -> T:
         """Return the proxy of an object. The proxy behaves like the object itself.
 
@@ -211,7 +209,8 @@ class Session:
         Args:
             cls: One of your classes, or a class of ConCoord such as `Lock` or `Schedule`. A class
                 of ConCoord gets its proxy from `concoord.proxy`.
-            name: The name of the object. An int or a UUID stands for its text.
+            name: The name of the object, which is `""` by default. An int or a UUID stands for its
+                text. You may also pass the name as a keyword.
             **arguments: The arguments of the constructor. After a positional name, the keyword
                 `name` goes to the constructor, too, as in `db.get(User, 1, name="Ada")`.
 
@@ -304,8 +303,23 @@ class Session:
     def find(
         self, index: Index | str | type, /, *values: object, **options: Unpack[FindFieldsOptions]
     ) -> Rows[FieldsRow]: ...
-    @with_search_options
-    def find(self, index: Index | str | type, /, *values: object, **options: Any) -> Rows[Any]:
+    def find(
+        self,
+        index: Index | str | type,
+        /,
+        *values: object,
+        where: Where | None = None,
+        start: object = None,
+        stop: object = None,
+        prefix: str | None = None,
+        reverse: bool = False,
+        offset: int = 0,
+        limit: int | None = None,
+        after: str | None = None,
+        call: str | None = None,
+        args: Sequence[object] = (),
+        fields: Sequence[str] | Literal[True] | None = None,
+    ) -> Rows[Any]:
         """Search the objects of a class, through an index or by their names.
 
         >>> for row in db.find(Order.by_customer, "bob", reverse=True, limit=20):
@@ -331,7 +345,6 @@ class Session:
             index: An `Index`, its dotted name such as `"shop.Order.by_customer"`, or a class.
             *values: The values that the first attributes of the index must have. Each value may be
                 a `concoord.any_of`. The attribute after these is called the next attribute below.
-            **options: Any of the following keywords.
             where: Up to eight conditions such as `(Order.by_tag, "tea")`. Each condition has
                 another index of the class and values for that index, which must find the object,
                 too.
@@ -357,11 +370,22 @@ class Session:
             TooLargeError: The search has more than 10,000 combinations of `any_of` values, or one
                 request would visit more than 250,000 keys.
         """
+        options = {
+            "where": where, "start": start, "stop": stop, "prefix": prefix, "reverse": reverse,
+            "offset": offset, "limit": limit, "after": after, "call": call, "args": args,
+            "fields": fields,
+        }  # fmt: skip
         return Rows(self._client, index, Search.of("find", index, values, options))
 
-    @with_search_options
     def count(
-        self, index: Index | str | type, /, *values: object, **options: Unpack[CountOptions]
+        self,
+        index: Index | str | type,
+        /,
+        *values: object,
+        where: Where | None = None,
+        start: object = None,
+        stop: object = None,
+        prefix: str | None = None,
     ) -> int:
         """Count the objects that a search finds, without loading them.
 
@@ -373,18 +397,32 @@ class Session:
         Args:
             index: An `Index`, its dotted name, or a class to count all its objects.
             *values: The values that the first attributes of the index must have.
-            **options: `where`, `start`, `stop` and `prefix`, as for `Session.find`.
+            where: Conditions in other indexes, as for `Session.find`.
+            start: The next attribute must be at least this value.
+            stop: The next attribute must be less than this value.
+            prefix: The next attribute must be a string that starts with this text.
 
         Returns:
             The number of rows that `Session.find` would return. Beyond 100,000 rows, the number is
             a sum of counts from different moments.
         """
+        options = {"where": where, "start": start, "stop": stop, "prefix": prefix}
         rows = Rows(self._client, index, Search.of("count", index, values, options))
         return finish(rows._count(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
-    @with_search_options
     def distinct(
-        self, index: Index | str, /, *values: object, **options: Unpack[DistinctOptions]
+        self,
+        index: Index | str,
+        /,
+        *values: object,
+        where: Where | None = None,
+        start: object = None,
+        stop: object = None,
+        prefix: str | None = None,
+        reverse: bool = False,
+        offset: int = 0,
+        limit: int | None = None,
+        counts: bool = False,
     ) -> list[Any]:
         """Return the different values of one attribute of an index, in the order of the index.
 
@@ -397,13 +435,22 @@ class Session:
             index: An `Index`, or its dotted name.
             *values: The values that the first attributes of the index must have. The result lists
                 the values of the next attribute.
-            **options: `where`, `start`, `stop`, `prefix`, `reverse`, `offset` and `limit`, as for
-                `Session.find`, and the following keyword.
+            where: Conditions in other indexes, as for `Session.find`.
+            start: The next attribute must be at least this value.
+            stop: The next attribute must be less than this value.
+            prefix: The next attribute must be a string that starts with this text.
+            reverse: Whether the greatest value comes first.
+            offset: Skip this many values, at most 200,000.
+            limit: Return at most this many values.
             counts: Whether to count the rows of each value.
 
         Returns:
             A list of the values. With `counts`, a list of pairs of a value and its number of rows.
         """
+        options = {
+            "where": where, "start": start, "stop": stop, "prefix": prefix, "reverse": reverse,
+            "offset": offset, "limit": limit, "counts": counts,
+        }  # fmt: skip
         rows = Rows(self._client, index, Search.of("distinct", index, values, options))
         return finish(rows._all(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
@@ -623,7 +670,6 @@ class AsyncSession(Session):
     def get(
         self, cls: type[T], name: ObjectName = NOT_GIVEN, /, **arguments: Any
     ) -> AwaitedProxy[T]: ...
-    @with_usual_signature
     def get(self, cls: type, name: ObjectName = NOT_GIVEN, /, **arguments: Any) -> Any:
         """Return the proxy of an object, as `Session.get` does. Don't await `get` itself.
 
@@ -647,19 +693,40 @@ class AsyncSession(Session):
         queue = hooks.asyncio_proxy_class("Jobs")
         return cast("AsyncJobs", queue(name=name, session=self, strict_steps=strict_steps))
 
-    @with_search_options
     async def count(  # type: ignore[override]
-        self, index: Index | str | type, /, *values: object, **options: Unpack[CountOptions]
+        self,
+        index: Index | str | type,
+        /,
+        *values: object,
+        where: Where | None = None,
+        start: object = None,
+        stop: object = None,
+        prefix: str | None = None,
     ) -> int:
         """Count the objects that a search finds, as `Session.count` does."""
+        options = {"where": where, "start": start, "stop": stop, "prefix": prefix}
         rows = Rows(self._client, index, Search.of("count", index, values, options))
         return await rows._count(is_awaited=True)  # noqa: SLF001 - private to users, not to this package
 
-    @with_search_options
     async def distinct(  # type: ignore[override]
-        self, index: Index | str, /, *values: object, **options: Unpack[DistinctOptions]
+        self,
+        index: Index | str,
+        /,
+        *values: object,
+        where: Where | None = None,
+        start: object = None,
+        stop: object = None,
+        prefix: str | None = None,
+        reverse: bool = False,
+        offset: int = 0,
+        limit: int | None = None,
+        counts: bool = False,
     ) -> list[Any]:
         """Return the different values of an attribute, as `Session.distinct` does."""
+        options = {
+            "where": where, "start": start, "stop": stop, "prefix": prefix, "reverse": reverse,
+            "offset": offset, "limit": limit, "counts": counts,
+        }  # fmt: skip
         rows = Rows(self._client, index, Search.of("distinct", index, values, options))
         return await rows._all(is_awaited=True)  # noqa: SLF001 - private to users, not to this package
 

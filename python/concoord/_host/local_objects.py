@@ -9,7 +9,7 @@ import datetime
 import functools
 import importlib
 import weakref
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeVar, cast, overload
 
 from concoord._base import program_warnings, rules
 from concoord._base.argument_types import check_type
@@ -28,7 +28,7 @@ from concoord._base.interface import (
     needed_by,
 )
 from concoord._base.no_fork import one_local_step
-from concoord._base.search import Search, only_name, with_search_options
+from concoord._base.search import Search, only_name
 from concoord._client.blocking import finish
 from concoord._client.search_pages import Pages
 from concoord._concoord import TRANSACTION_CALLS_MAX, LocalDriver, decode
@@ -57,7 +57,7 @@ from concoord.exception import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping, Sequence
     from types import ModuleType
 
     from typing_extensions import Self, Unpack
@@ -66,12 +66,11 @@ if TYPE_CHECKING:
     from concoord._base.block import Placeholder
     from concoord._base.index import IndexOf
     from concoord._base.search import (
-        CountOptions,
-        DistinctOptions,
         FieldsRow,
         FindFieldsOptions,
         FindOptions,
         Row,
+        Where,
     )
     from concoord._values.forwarding import ObjectName
 
@@ -230,7 +229,6 @@ class LocalObjects:
         self._warned: set[str] = set()
         self._published: dict[Key, list[bytes]] = {}
 
-    @forwarding.with_usual_signature
     def get(self, cls: type[T], name: ObjectName = NOT_GIVEN, /, **arguments: Any) -> T:
         """Return the proxy of an object, as `Session.get` does."""
         if name is NOT_GIVEN:
@@ -259,9 +257,29 @@ class LocalObjects:
     def find(
         self, index: Index | type, /, *values: object, **options: Unpack[FindFieldsOptions]
     ) -> list[FieldsRow]: ...
-    @with_search_options
-    def find(self, index: Index | type, /, *values: object, **options: Any) -> list[Any]:
+    def find(
+        self,
+        index: Index | type,
+        /,
+        *values: object,
+        where: Where | None = None,
+        start: object = None,
+        stop: object = None,
+        prefix: str | None = None,
+        reverse: bool = False,
+        offset: int = 0,
+        limit: int | None = None,
+        after: str | None = None,
+        call: str | None = None,
+        args: Sequence[object] = (),
+        fields: Sequence[str] | Literal[True] | None = None,
+    ) -> list[Any]:
         """Search an index or a class, as `Session.find` does."""
+        options = {
+            "where": where, "start": start, "stop": stop, "prefix": prefix, "reverse": reverse,
+            "offset": offset, "limit": limit, "after": after, "call": call, "args": args,
+            "fields": fields,
+        }  # fmt: skip
         return finish(self._pages("find", index, values, options)._all(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
     def one(self, index: IndexOf[T], /, *values: object) -> T | None:
@@ -270,18 +288,39 @@ class LocalObjects:
         name = only_name(index, self.find(index, *values, limit=2))
         return None if name is None else self.get(index.owner, name)
 
-    @with_search_options
     def count(
-        self, index: Index | type, /, *values: object, **options: Unpack[CountOptions]
+        self,
+        index: Index | type,
+        /,
+        *values: object,
+        where: Where | None = None,
+        start: object = None,
+        stop: object = None,
+        prefix: str | None = None,
     ) -> int:
         """Count the objects that a search finds, as `Session.count` does."""
+        options = {"where": where, "start": start, "stop": stop, "prefix": prefix}
         return finish(self._pages("count", index, values, options)._count(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
-    @with_search_options
     def distinct(
-        self, index: Index, /, *values: object, **options: Unpack[DistinctOptions]
+        self,
+        index: Index,
+        /,
+        *values: object,
+        where: Where | None = None,
+        start: object = None,
+        stop: object = None,
+        prefix: str | None = None,
+        reverse: bool = False,
+        offset: int = 0,
+        limit: int | None = None,
+        counts: bool = False,
     ) -> list[Any]:
         """Return the different values of an attribute of an index, as `Session.distinct` does."""
+        options = {
+            "where": where, "start": start, "stop": stop, "prefix": prefix, "reverse": reverse,
+            "offset": offset, "limit": limit, "counts": counts,
+        }  # fmt: skip
         return finish(self._pages("distinct", index, values, options)._all(is_awaited=False))  # noqa: SLF001 - private to users, not to this package
 
     def _pages(

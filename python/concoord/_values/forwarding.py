@@ -13,9 +13,8 @@ or also change the object. A greater reach needs more rights.
 from __future__ import annotations
 
 import functools
-import inspect
 import uuid
-from typing import TYPE_CHECKING, Any, NoReturn, SupportsIndex, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, SupportsIndex
 
 from concoord._base import rules
 from concoord._base.block import Placeholder, open_block
@@ -39,8 +38,6 @@ from concoord._values.marks import Mark
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-F = TypeVar("F", bound="Callable[..., Any]")
 
 ObjectName = str | SupportsIndex | uuid.UUID
 """The name of an object. `SupportsIndex` stands for an `int`, and for the integers of numpy."""
@@ -93,23 +90,6 @@ def name_text(name: Any) -> Any:
     if rules.current.has_numpy_keys and arrays.is_integer(name):
         return str(int(name))
     return name
-
-
-def with_usual_signature(get: F) -> F:
-    """Let `help` and `inspect.signature` show that a `get` function takes `name` as a keyword.
-
-    The function declares `name` as positional only, so that a second `name` can follow for the
-    constructor. It still finds each parameter whose default is `NOT_GIVEN` among its keywords.
-    """
-    signature = inspect.signature(get)
-    parameters = [it for it in signature.parameters.values() if it.kind is not it.VAR_POSITIONAL]
-    for position, parameter in enumerate(parameters):
-        if parameter.default is NOT_GIVEN:
-            default = "" if parameter.name == "name" else parameter.empty
-            kind = parameter.POSITIONAL_OR_KEYWORD
-            parameters[position] = parameter.replace(kind=kind, default=default)
-    get.__signature__ = signature.replace(parameters=parameters)  # type: ignore[attr-defined]
-    return get
 
 
 def public_method(cls: type, name: str) -> str | None:

@@ -148,7 +148,6 @@ def without_atomic(function: Any) -> Any:
     return function.__wrapped__ if function.__code__ is call_atomically.__code__ else function
 
 
-@forwarding.with_usual_signature
 def get(
     cls: type[T] = NOT_GIVEN, name: ObjectName = NOT_GIVEN, /, *extra: NoReturn, **arguments: Any
 ) -> T:
@@ -172,7 +171,8 @@ def get(
 
     Args:
         cls: One of the classes that the folder or the cluster hosts.
-        name: The name of the object. An int or a UUID stands for its text.
+        name: The name of the object, which is `""` by default. An int or a UUID stands for its
+            text. You may also pass the name as a keyword.
         *extra: Not allowed. Pass the arguments of the constructor as keywords.
         **arguments: The arguments of the constructor. With arguments, `get` creates the object now,
             unless the object exists. After a positional name, the keyword `name` goes to the

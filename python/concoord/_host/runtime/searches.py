@@ -1,4 +1,8 @@
-"""The search functions for hosted methods. `search_results.py` runs their searches."""
+"""The search functions for hosted methods. `search_results.py` runs their searches.
+
+These functions take `**options`, because a logged call must get the `TypeError` of its cluster
+version for a wrong option. That error depends on which keywords were given, and in which order.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,6 @@ from concoord._base.search import (
     ValueCount,
     distinct_values,
     only_name,
-    with_search_options,
 )
 from concoord._host.old_versions import version4_signatures
 from concoord._host.runtime.functions import get
@@ -80,7 +83,6 @@ def find(index: Index | type, /, *values: object, **options: Unpack[FindOptions]
 def find(
     index: Index | type, /, *values: object, **options: Unpack[FindFieldsOptions]
 ) -> list[FieldsRow]: ...
-@with_search_options
 def find(index: Index | type, /, *values: object, **options: Any) -> list[Any]:
     """Search an index or a class in an atomic or read-only method.
 
@@ -131,7 +133,6 @@ def one(index: IndexOf[T], /, *values: object) -> T | None:
     return None if name is None else get(index.owner, name)
 
 
-@with_search_options
 def count(index: Index | type, /, *values: object, **options: Unpack[CountOptions]) -> int:
     """Count the objects that a search finds, in an atomic or read-only method.
 
@@ -160,7 +161,6 @@ def count(index: Index | type, /, *values: object, **options: Unpack[CountOption
     return int(number)
 
 
-@with_search_options
 def distinct(index: Index, /, *values: object, **options: Unpack[DistinctOptions]) -> list[Any]:
     """Return the different values of an attribute of an index, in an atomic or read-only method.
 
