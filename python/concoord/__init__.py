@@ -62,7 +62,6 @@ if TYPE_CHECKING:
     from concoord._client.guards import guarded_by
     from concoord._client.history_records import History, HistoryCaller, HistoryRecord
     from concoord._client.index_rows import Rows
-    from concoord._client.later import AsyncProxy, BatchProxy
     from concoord._client.object_events import events
     from concoord._client.object_fields import fields
     from concoord._client.object_history import history
@@ -100,9 +99,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AsyncEvents",
-    "AsyncProxy",
     "Batch",
-    "BatchProxy",
     "Caller",
     "Duration",
     "Event",

@@ -48,7 +48,6 @@ _NAMES_FOR_CLIENTS = {
     "concoord._client.guards": ("guarded_by",),
     "concoord._client.history_records": ("History", "HistoryCaller", "HistoryRecord"),
     "concoord._client.index_rows": ("Rows",),
-    "concoord._client.later": ("AsyncProxy", "BatchProxy"),
     "concoord._client.object_events": ("events",),
     "concoord._client.object_history": ("history",),
     "concoord._client.object_names": ("ObjectNames",),
@@ -98,6 +97,8 @@ def load(name: str) -> Any:
     """Import a public name, and add it to the package. Python finds it there from then on."""
     if name in SUBMODULES:
         return importlib.import_module(f"concoord.{name}")
+    if name in old_names.PROXY_BASES and _is_worker():
+        return load("Proxy")
     if name not in HOMES:
         raise AttributeError(f"module 'concoord' has no attribute {name!r}")
     value = getattr(importlib.import_module(HOMES[name]), name)
@@ -142,6 +143,12 @@ def connect_layers() -> None:
     hooks.unguarded = _unguarded
     hooks.apart = _apart
     old_names.install()
+
+
+def _is_worker() -> bool:
+    from concoord._base import rules
+
+    return rules.is_worker
 
 
 def _proxy_class(name: str) -> Any:

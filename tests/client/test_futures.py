@@ -1,4 +1,4 @@
-"""Batches, proxies that return futures, and asyncio proxies."""
+"""Batches, futures, generated proxies, and asyncio proxies."""
 
 from __future__ import annotations
 
@@ -8,18 +8,16 @@ import shutil
 import sys
 import threading
 import time
-from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, cast
 
 import pytest
 from support.paths import CLASSES
 from support.waiting import retried
 
+import concoord
 from concoord import aio
 from concoord._client.batch import Call
-from concoord._client.builtin_objects import interface_by_name
-from concoord._client.later import AsyncProxy, BatchProxy, Hub
-from concoord._client.proxy import Proxy, class_from
+from concoord._client.later import Hub
 from concoord._tools.generate import main
 from concoord.exception import CallTimeoutError, UnreachableError
 from concoord.proxy.counter import Counter
@@ -107,30 +105,25 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         sys.modules.pop(name, None)
 
 
-@pytest.mark.parametrize("kind", [0, 1, 2, 3])
-def test_each_generated_proxy_type_works(cluster: Cluster, folder: Path, kind: int) -> None:
-    assert main(["-o", "tencounter.TenCounter", "-p", str(kind)]) == 0
+def test_generated_proxy_works(cluster: Cluster, folder: Path) -> None:
+    assert main(["-o", "tencounter.TenCounter"]) == 0
     importlib.invalidate_caches()
     made = importlib.import_module("tencounterproxy").TenCounter
     cluster.start("tencounter.TenCounter", 1, folder=folder)
     with made(cluster.bootstrap) as proxy:
-        results = [proxy.increment() for _ in range(10)]
-        if kind in (0, 1):
-            assert results == list(range(10, 110, 10))
-            return
-        assert all(isinstance(result, Future) for result in results)
-        assert not (kind == 2 and results[0].done())
-        assert [result.result(30) for result in results] == list(range(10, 110, 10))
+        assert [proxy.increment() for _ in range(10)] == list(range(10, 110, 10))
 
 
-@pytest.mark.parametrize("base", [AsyncProxy, BatchProxy])
-def test_end_of_with_block_waits_for_all_calls(shared: Cluster, base: type[Proxy]) -> None:
-    made = class_from(interface_by_name("Counter"), base, __name__)
-    with made(shared.bootstrap) as counter:
-        for _ in range(1500):
-            counter.increment()
-    with Counter(shared.bootstrap) as plain:
-        assert plain.getvalue() == 1500
+@pytest.mark.parametrize("base", ["AsyncProxy", "BatchProxy"])
+def test_only_stored_source_finds_the_bases_of_proxies_with_futures(
+    cluster: Cluster, tmp_path: Path, base: str
+) -> None:
+    source = f"import concoord\nclass Remote(concoord.{base}): ...\n"
+    (tmp_path / "older.py").write_text(source + "class Shop:\n    def ping(self): return 1\n")
+    cluster.start("older.Shop", 1, folder=tmp_path)
+    with concoord.connect(cluster.bootstrap) as shop:
+        assert shop.ping() == 1
+    assert not hasattr(concoord, base)
 
 
 def test_asyncio_awaits_calls(shared: Cluster) -> None:

@@ -82,21 +82,6 @@ def test_closed_borrowers_of_all_other_kinds_refuse_calls(shared):
     assert counter.getvalue() == 1
 
 
-@pytest.mark.parametrize("base", [concoord.AsyncProxy, concoord.BatchProxy])
-def test_borrower_with_futures_waits_for_them_and_leaves_its_session(shared, base):
-    class Counter(base):
-        _class = proxy.Counter._class
-
-        def increment(self):
-            return self._call("increment")
-
-    with Counter(**shared) as borrower:
-        borrower.increment()
-    with pytest.raises(ClosedError):
-        borrower.increment().result(20)
-    assert proxy.Counter(**shared).getvalue() == 1
-
-
 def test_owner_ends_the_session_of_its_borrowers(cluster):
     owner = proxy.Counter(cluster.address)
     lock = proxy.Lock(session=owner.session, name="borrowed from an owner")

@@ -184,7 +184,7 @@ PAGES = {
         | {"Holder": Holder}
         | named(
             "concoord",
-            "Party proxy_for ProxyType connect close text batch holders AsyncProxy BatchProxy",
+            "Party proxy_for ProxyType connect close text batch holders",
         ),
     ),
     "exception.md": Page(

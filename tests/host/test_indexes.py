@@ -12,7 +12,7 @@ from concoord import Index, aio
 from concoord._base.interface import interface_of
 from concoord._host.code.load import LoadError
 from concoord._tools.check import check
-from concoord._tools.generate import Kinds, sources
+from concoord._tools.generate import sources
 from concoord.exception import DuplicateError, EventsLostError, NoSuchObjectError, RefusedError
 from concoord.testing import LocalObjects
 
@@ -232,7 +232,7 @@ def test_creation_has_a_result_in_a_transaction(users):
 
 def test_arguments_of_a_generated_proxy_create_no_explicit_object(forum):
     module = {}
-    exec(sources({User: interface_of(User)}, Kinds(0, with_aio=False))[0], module)
+    exec(sources({User: interface_of(User)}, with_aio=False)[0], module)
     with pytest.raises(TypeError, match=r"concoord\.create"):
         module["User"](forum.bootstrap, name="new", email="x")
 

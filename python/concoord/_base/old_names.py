@@ -1,7 +1,7 @@
 """The names that private modules had in earlier releases.
 
 Pickles and serialized values name the module of each class and function that they contain. Such
-data must load here, and in the older release of a mixed cluster. So the old names can still be
+data must load, and a replayed call must give the same bytes. So the old names can still be
 imported, and the classes and functions that may be part of data still call themselves by them.
 """
 
@@ -23,9 +23,7 @@ MOVED = {
     "concoord._host.other_objects": "concoord._host.runtime.functions",
     "concoord._index": "concoord._base.index",
     "concoord._interface": "concoord._base.interface",
-    "concoord._later": "concoord._client.later",
     "concoord._lock_proxy": "concoord._client.lock_proxy",
-    "concoord._main": "concoord._tools.main",
     "concoord._mark": "concoord._base.method_marks",
     "concoord._numbered": "concoord._base.numbered_migrations",
     "concoord._open": "concoord._client.opening",
@@ -38,7 +36,10 @@ MOVED = {
     "concoord._unrecorded": "concoord._base.unrecorded",
     "concoord._waits": "concoord._host.runtime.timers",
 }
-"""The modules that define what a program or a hosted object can refer to, by their old names."""
+"""The modules that stored objects or stored source can refer to, by their old names."""
+
+PROXY_BASES = ("AsyncProxy", "BatchProxy")
+"""Base classes of generated proxies that stored source may import. A worker gives it `Proxy`."""
 
 
 def install() -> None:

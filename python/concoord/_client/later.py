@@ -1,4 +1,4 @@
-"""Proxies that return futures, and the thread that completes them."""
+"""Sends calls without waiting for them. A thread completes their futures."""
 
 from __future__ import annotations
 
@@ -8,20 +8,12 @@ import threading
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
-from concoord._base.block import refuse_in_block
-from concoord._base.duration import Duration, optional_seconds
-from concoord._base.old_names import keep_old_name
 from concoord._client.batch import Call
 from concoord._client.green import wait_readable
-from concoord._client.ownership import closed_client
-from concoord._client.proxy import Proxy
 from concoord._concoord import Gather
 
 if TYPE_CHECKING:
     from concoord._concoord import Client
-
-BATCH_CALLS_MAX = 1000
-"""How many calls a `BatchProxy` collects before it sends them."""
 
 
 class Hub:
@@ -86,153 +78,3 @@ def hub() -> Hub:
         if _hub is None or _hub.process != os.getpid():
             _hub = Hub()
         return _hub
-
-
-class FutureProxy(Proxy):
-    """A proxy whose methods return futures. The end of a `with` block waits for all of them."""
-
-    __slots__ = ("_unfinished",)
-
-    def _use(self, client: Client) -> None:
-        super()._use(client)
-        self._unfinished: set[Future[Any]] = set()
-
-    async def _return_session(self) -> None:
-        # Keep the futures, because the futures of unsent calls must still get `ClosedError`.
-        self._client = closed_client(type(self), self._client)
-
-    def _remember(self, future: Future[Any]) -> None:
-        self._unfinished.add(future)
-        future.add_done_callback(self._unfinished.discard)
-
-    def __exit__(self, kind: object = None, *_: object) -> None:
-        """Wait for all calls unless the block raised, and close the proxy."""
-        if kind is None:
-            for future in list(self._unfinished):
-                future.exception()
-        super().__exit__()
-
-
-class AsyncProxy(FutureProxy):
-    """The base class of the proxies that `concoord object --proxytype 3` generates.
-
-    >>> class Visits(concoord.AsyncProxy):  # what the command writes, in short
-    ...     _class = "concoord.object.counter.Counter"
-    ...
-    ...     def getvalue(self):
-    ...         return self._call("getvalue")
-    >>> Visits(session=db, name="unused").getvalue().result()
-    0
-
-    Each method sends its call at once, and returns a `concurrent.futures.Future`. The calls of one
-    thread take effect in their order, except that a read-only call may overtake earlier calls. The
-    end of a `with` block waits for all futures.
-    """
-
-    __slots__ = ()
-
-    def _use(self, client: Client) -> None:
-        super()._use(client)
-        self._call = self._start
-
-    def _start(self, method: str, /, *args: Any, **kwargs: Any) -> Future[Any]:
-        (future,) = hub().start(self._client, [Call(method, args, kwargs)])
-        self._remember(future)
-        return future
-
-
-class Pending(Future[Any]):
-    """The result of a call of a `BatchProxy`.
-
-    Reading the result sends the collected calls. `concurrent.futures.wait` does not: call `flush`
-    first.
-    """
-
-    def __init__(self, proxy: BatchProxy) -> None:
-        """Create the future of a call of `proxy`."""
-        super().__init__()
-        self._proxy = proxy
-
-    def result(self, timeout: Duration | None = None) -> Any:
-        """Send the collected calls. Return the result of this one."""
-        self._proxy.flush()
-        return super().result(optional_seconds("timeout", timeout))
-
-    def exception(self, timeout: Duration | None = None) -> BaseException | None:
-        """Send the collected calls. Return the exception of this one, or `None`."""
-        self._proxy.flush()
-        return super().exception(optional_seconds("timeout", timeout))
-
-
-class BatchProxy(FutureProxy):
-    """The base class of the proxies that `concoord object --proxytype 2` generates.
-
-    >>> class Visits(concoord.BatchProxy):  # what the command writes, in short
-    ...     _class = "concoord.object.counter.Counter"
-    ...
-    ...     def getvalue(self):
-    ...         return self._call("getvalue")
-    >>> visits = Visits(session=db, name="unused")
-    >>> future = visits.getvalue()
-    >>> visits.flush()
-    >>> future.result()
-    0
-
-    Each method returns a `concurrent.futures.Future`, and the proxy collects the call. The proxy
-    sends the collected calls when you call `flush` or read a result, at the end of a `with` block,
-    and when it has 1,000 calls. The calls take effect in their order, except that a read-only call
-    may overtake earlier calls.
-    """
-
-    __slots__ = ("_collected", "_lock")
-
-    def _use(self, client: Client) -> None:
-        super()._use(client)
-        self._lock = threading.RLock()
-        self._collected: list[tuple[Call, Pending]] = []
-        self._call = self._collect
-
-    def _collect(self, method: str, /, *args: Any, **kwargs: Any) -> Pending:
-        refuse_in_block("a proxy that returns futures")
-        pending = Pending(self)
-        # Like any other call, it can't be cancelled.
-        pending.set_running_or_notify_cancel()
-        self._remember(pending)
-        with self._lock:
-            self._collected.append((Call(method, args, kwargs), pending))
-            is_full = len(self._collected) >= BATCH_CALLS_MAX
-        if is_full:
-            self.flush()
-        return pending
-
-    def flush(self) -> None:
-        """Send the collected calls, without waiting for their results."""
-        collected: list[tuple[Call, Pending]] = []
-        try:
-            # Hold the lock until the calls are sent, so that another thread can't send later calls
-            # first.
-            with self._lock:
-                collected, self._collected = self._collected, []
-                futures = (
-                    hub().start(self._client, [call for call, _ in collected]) if collected else []
-                )
-        except BaseException as error:
-            for _, pending in collected:
-                pending.set_exception(error)
-            raise
-        for future, (_, pending) in zip(futures, collected, strict=True):
-            future.add_done_callback(_copy_outcome_to(pending))
-
-
-def _copy_outcome_to(pending: Pending) -> Any:
-    def copy_outcome(future: Future[Any]) -> None:
-        error = future.exception()
-        if error is None:
-            pending.set_result(future.result())
-        else:
-            pending.set_exception(error)
-
-    return copy_outcome
-
-
-keep_old_name(__name__)

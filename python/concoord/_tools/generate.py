@@ -13,7 +13,7 @@ import sys
 import textwrap
 from inspect import Parameter as Kind
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from concoord._base.interface import CREATE, INIT, Interface, Method, Parameter, interface_of
 from concoord._client.source import Style, class_name, class_source
@@ -26,12 +26,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
 COMMAND = "concoord object"
-
-BASES = {0: "Proxy", 1: "Proxy", 2: "BatchProxy", 3: "AsyncProxy"}
-"""The base class of the proxy, for each number that `-p` accepts.
-
-1 was a blocking proxy in the first ConCoord. Every `Proxy` may block.
-"""
 
 AIO_PREFIX = "Async"
 """The proxy of `Account` for asyncio is `AsyncAccount`."""
@@ -52,25 +46,6 @@ class GenerateError(Exception):
     """The proxy can't be written. The message says why and what to do."""
 
 
-class Kinds(NamedTuple):
-    """The kinds of proxies to write for each class."""
-
-    number: int
-    """A key of `BASES`."""
-    with_aio: bool
-
-    def styles(self, *, stub: bool) -> Iterator[tuple[Style, str]]:
-        """Yield the style of each proxy, and the prefix of its name."""
-        yield Style(stub, f"concoord.{BASES[self.number]}"), ""
-        if self.with_aio:
-            yield Style(stub, "concoord.aio.Proxy", is_awaited=True), AIO_PREFIX
-
-    @property
-    def has_futures(self) -> bool:
-        """Whether the methods of the proxy for threads return futures."""
-        return BASES[self.number] != "Proxy"
-
-
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command.
 
@@ -87,7 +62,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         log("Creating the proxy")
         files: dict[Path, str] = {}
         for path, classes in modules.items():
-            module, stub = sources(classes, Kinds(options.proxytype, options.aio))
+            module, stub = sources(classes, with_aio=options.aio)
             files |= {path: module, path.with_suffix(".pyi"): stub}
         if options.check:
             return _check(files)
@@ -115,15 +90,6 @@ def _parser() -> argparse.ArgumentParser:
         required=True,
         metavar="OBJECTNAME",
         help="client object dotted name: module.Class",
-    )
-    parser.add_argument(
-        "-p",
-        "--proxytype",
-        type=int,
-        choices=sorted(BASES),
-        default=0,
-        help="0 or 1: each call waits for its result; 2: calls return futures and are sent in "
-        "batches; 3: calls return futures and are sent at once",
     )
     parser.add_argument("--aio", action="store_true", help="also write a proxy for asyncio")
     parser.add_argument("--check", action="store_true", help="fail if a file is out of date")
@@ -163,12 +129,12 @@ def _dotted(name: str) -> str:
     return found[0] if found else name
 
 
-def sources(classes: dict[type, Interface], kinds: Kinds) -> tuple[str, str]:
+def sources(classes: dict[type, Interface], *, with_aio: bool) -> tuple[str, str]:
     """Return the source of a module with the proxies of some classes, and of the module's stub."""
     names = [
         prefix + class_name(interface)
         for interface in classes.values()
-        for _, prefix in kinds.styles(stub=False)
+        for _, prefix in _styles(stub=False, with_aio=with_aio)
     ]
     if len(set(names)) < len(names):
         message = f"two proxies would be named {max(names, key=names.count)}: rename a class"
@@ -177,12 +143,10 @@ def sources(classes: dict[type, Interface], kinds: Kinds) -> tuple[str, str]:
     method_names = [method.name for interface in classes.values() for method in interface.methods]
     annotations = Annotations(names + method_names)
     interfaces = [annotations.typed(cls, interface) for cls, interface in classes.items()]
-    imports = {"import concoord", *(["import concoord.aio"] if kinds.with_aio else [])}
+    imports = {"import concoord", *(["import concoord.aio"] if with_aio else [])}
     stub_imports = imports | annotations.imports
-    if kinds.has_futures:
-        stub_imports.add("import concurrent.futures")
 
-    header = _header(interfaces, kinds)
+    header = _header(interfaces, with_aio=with_aio)
     # Programs that lack the class can import the module, but pyright checks it beside its stub.
     module = [
         f"{header}\nfrom __future__ import annotations\n\n"
@@ -191,29 +155,30 @@ def sources(classes: dict[type, Interface], kinds: Kinds) -> tuple[str, str]:
     ]
     stub = [f"{header}\n{_lines(stub_imports)}"]
     for interface in interfaces:
-        module += [class_source(interface, *style) for style in kinds.styles(stub=False)]
-        for style, prefix in kinds.styles(stub=True):
-            methods = interface.methods
-            if kinds.has_futures and not style.is_awaited:
-                methods = [_returning_future(method) for method in methods]
-            methods = [_constructor(interface, style), *methods]
+        module += [
+            class_source(interface, *style) for style in _styles(stub=False, with_aio=with_aio)
+        ]
+        for style, prefix in _styles(stub=True, with_aio=with_aio):
+            methods = [_constructor(interface, style), *interface.methods]
             stub.append(class_source(interface._replace(methods=methods), style, prefix))
     return "\n\n".join(module), "\n".join(stub)
 
 
-def _header(interfaces: list[Interface], kinds: Kinds) -> str:
+def _styles(*, stub: bool, with_aio: bool) -> Iterator[tuple[Style, str]]:
+    """Yield the style of each proxy of a class, and the prefix of its name."""
+    yield Style(stub, "concoord.Proxy"), ""
+    if with_aio:
+        yield Style(stub, "concoord.aio.Proxy", is_awaited=True), AIO_PREFIX
+
+
+def _header(interfaces: list[Interface], *, with_aio: bool) -> str:
     words = [f"-o {interface.name}" for interface in interfaces]
-    words += [f"-p {kinds.number}"] if kinds.has_futures else []
-    words += ["--aio"] if kinds.with_aio else []
+    words += ["--aio"] if with_aio else []
     return f'"""Written by `concoord object {" ".join(words)}`. Do not edit it."""\n{PRAGMAS}'
 
 
 def _lines(statements: set[str]) -> str:
     return "".join(f"{statement}\n" for statement in sorted(statements))
-
-
-def _returning_future(method: Method) -> Method:
-    return method._replace(returns=f"concurrent.futures.Future[{method.returns or 'Any'}]")
 
 
 def _constructor(interface: Interface, style: Style) -> Method:
