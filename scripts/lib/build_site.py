@@ -9,9 +9,8 @@ import os
 import re
 import subprocess
 import sys
-from pathlib import Path
-
 import tomllib
+from pathlib import Path
 
 CONFIG = tomllib.loads(Path("zensical.toml").read_text())["project"]
 COPIES = Path(CONFIG["docs_dir"])
