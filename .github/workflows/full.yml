@@ -24,16 +24,17 @@ concurrency:
 jobs:
   test:
     name: make test
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 360
     permissions:
       contents: read
     # `make test` installs Debian packages. The tests create network namespaces and mount file systems.
     container:
+      # Debian 12 has the oldest Python that ConCoord supports.
       image: rust:1.100-bookworm
       options: --init --privileged
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # `make test-long` builds commits of the history.
@@ -41,8 +42,8 @@ jobs:
       # The checkout belongs to the user outside of the container.
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup toolchain install
-      # The example in TypeScript needs a newer Node.js than Debian has.
-      - uses: actions/setup-node@v6
+      # The linters and the example in TypeScript need a newer Node.js than Debian has.
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
       - run: .ci/run
@@ -57,23 +58,23 @@ jobs:
 
   python:
     name: Python ${{ matrix.version }}
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 90
     permissions:
       contents: read
     strategy:
       fail-fast: false
       matrix:
-        version: ["3.10", "3.15"]
+        version: ["3.11", "3.15"]
     env:
       CARGO_INCREMENTAL: 0
       CARGO_PROFILE_DEV_DEBUG: 0
       PYTHON_VERSION: ${{ matrix.version }}
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version: ${{ matrix.version }}
       - run: rustup toolchain install

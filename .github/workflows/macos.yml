@@ -16,7 +16,7 @@ concurrency:
 jobs:
   python:
     name: Python tests
-    runs-on: macos-15
+    runs-on: macos-26
     timeout-minutes: 180
     permissions:
       contents: read
@@ -24,12 +24,12 @@ jobs:
       CARGO_INCREMENTAL: 0
       CARGO_PROFILE_DEV_DEBUG: 0
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: rustup toolchain install
       - run: scripts/setup build test
       # The link flags of an extension for macOS come from maturin, so plain cargo can't build it.

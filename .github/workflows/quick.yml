@@ -20,7 +20,7 @@ env:
 jobs:
   check:
     name: ${{ matrix.command }}
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 10
     permissions:
       contents: read
@@ -34,7 +34,7 @@ jobs:
           # The tests of the excluded crates are in Python.
           - cargo test --workspace --exclude concoord-convert --exclude concoord-driver --exclude concoord-python --lib
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: rustup toolchain install

@@ -28,16 +28,16 @@ jobs:
       matrix:
         kind: [wheel]
         # Linux on x86-64 and ARM, macOS on ARM and x86-64.
-        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, macos-15-intel]
+        runner: [ubuntu-26.04, ubuntu-26.04-arm, macos-26, macos-26-intel]
         include:
           - kind: musl-wheel
-            runner: ubuntu-24.04
+            runner: ubuntu-26.04
           - kind: musl-wheel
-            runner: ubuntu-24.04-arm
+            runner: ubuntu-26.04-arm
           - kind: sdist
-            runner: ubuntu-24.04
+            runner: ubuntu-26.04
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false
@@ -46,16 +46,16 @@ jobs:
         run: |
           git merge-base --is-ancestor HEAD origin/main
           scripts/release --notes "$GITHUB_REF_NAME"
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: rustup toolchain install
       - run: scripts/package "$KIND"
         env:
           KIND: ${{ matrix.kind }}
       - if: matrix.kind == 'sdist'
         run: cargo publish --dry-run --workspace --locked
-      - uses: actions/upload-artifact@v6
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.kind }}-${{ matrix.runner }}
           path: dist
@@ -65,17 +65,17 @@ jobs:
     name: sign, and publish on GitHub
     if: github.event_name == 'push'
     needs: [tests, package]
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     environment: release
     permissions:
       attestations: write # stores the signature
       contents: write # creates the release
       id-token: write # identifies the workflow to Sigstore
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with:
           path: dist
           merge-multiple: true
@@ -95,12 +95,12 @@ jobs:
   pypi:
     name: publish on PyPI
     needs: github
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     environment: release
     permissions:
       id-token: write # trusted publishing
     steps:
-      - uses: actions/download-artifact@v7
+      - uses: actions/download-artifact@v8
         with:
           path: dist
           merge-multiple: true
@@ -111,13 +111,13 @@ jobs:
   crates:
     name: publish on crates.io
     needs: github
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     environment: release
     permissions:
       contents: read
       id-token: write # trusted publishing
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: rustup toolchain install

@@ -13,12 +13,12 @@ concurrency: site-${{ github.ref }}
 jobs:
   build:
     name: build
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     timeout-minutes: 20
     permissions:
       contents: read
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: scripts/site
@@ -32,7 +32,7 @@ jobs:
     name: publish
     if: github.event_name == 'push'
     needs: build
-    runs-on: ubuntu-24.04
+    runs-on: ubuntu-26.04
     environment: github-pages
     permissions:
       id-token: write # identifies the workflow to GitHub Pages
