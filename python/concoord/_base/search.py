@@ -1,8 +1,8 @@
 """The options, the result rows and the limits of a search.
 
 Sessions, hosted methods and `LocalObjects` each have the functions `find`, `count` and `distinct`.
-`CountOptions` and its subclasses say which function takes an option. `Search` checks the values, and
-is what a client sends.
+`CountOptions` and its subclasses say which function takes an option. `Search` checks the values,
+and is what a client sends.
 """
 
 from __future__ import annotations

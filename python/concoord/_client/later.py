@@ -8,11 +8,11 @@ import threading
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
-from concoord._client.batch import Call
 from concoord._client.green import wait_readable
 from concoord._concoord import Gather
 
 if TYPE_CHECKING:
+    from concoord._client.batch import Call
     from concoord._concoord import Client
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
-from concoord._base.place import folder_advice, is_bare_name, is_relative_path, trimmed
+from concoord._base.place import folder_advice, is_bare_name, is_relative_path
 from concoord._concoord import has_address
 from concoord.exception import BootstrapError
 
@@ -19,14 +19,14 @@ def check_addresses(place: str, *, has_classes: bool) -> None:
     Only print a notice for any other unknown name. A host often gets its name later than its
     clients start, as under Docker Compose.
     """
-    addresses = trimmed(place.partition("?")[0])
+    addresses = place.partition("?")[0].strip()
     if "://" in addresses:
         raise BootstrapError(
             f"{addresses!r} is a URL: write addresses as 'host1:14000,host2:14000'"
         )
     if is_relative_path(addresses) or (addresses and os.path.isdir(addresses)):  # noqa: PTH112 - never raises
         raise BootstrapError(f"{addresses!r} looks like a folder: {folder_advice(addresses)}")
-    if not is_bare_name(trimmed(place)):
+    if not is_bare_name(place.strip()):
         return
     is_like_file = addresses.lower().endswith(_DATABASE_SUFFIXES)
     is_like_folder = has_classes and "." not in addresses

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from concoord._base.place import folder_advice, folder_in, is_relative_path, trimmed
+from concoord._base.place import folder_advice, folder_in, is_relative_path
 from concoord._client.folder.files import OWN_FOLDER
 from concoord._client.folder.presence import leave_all_folders, opening
 from concoord._concoord import run
@@ -33,9 +33,9 @@ def run_with_folder(arguments: list[str], boot: BootOption) -> int:
         return run(arguments, sys.executable)
     folder = folder_in(boot.value)
     if folder is None:
-        return _run_with_name(arguments, trimmed(boot.value))
+        return _run_with_name(arguments, boot.value.strip())
     command = [word.lower() for word in arguments[1:3]]
-    # The slash keeps the command from trimming a name that really ends with a blank.
+    # The command refuses a path that ends with a blank, so add a slash.
     with_path = boot.replaced(arguments, f"{_path(folder).resolve()}/")
     # These two commands work on the closed folder, and may have to create or repair it first.
     if command[0] == "restore" or "--repeat-calls" in arguments:

@@ -88,7 +88,7 @@ def _local_files(opening: Opening, stored: _StoredCode) -> dict[str, Path]:
     A file that is missing here does not count, because another program may have installed it. The
     files of ready-made classes don't count either, because the leader upgrades them.
     """
-    roots = [*opening.launcher.module_path, _PACKAGE_ROOT, Path.cwd()]
+    roots = [*opening.launcher.module_path, Path.cwd()]
     files = (it for it in stored.sources if not code_notes.is_note(it))
     found = {it: _root_of(it, roots) for it in files if not it.startswith("concoord/object/")}
     return {file: root / file for file, root in found.items() if root is not None}

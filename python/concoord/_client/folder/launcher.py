@@ -114,7 +114,8 @@ class Launcher:
         """
         self._folder.check_path()
         self._folder.check_no_other_replica()
-        command = ["replica", "--alone", "--data-dir", str(self._folder.path)]
+        # The command refuses a path that ends with a blank, so add a slash.
+        command = ["replica", "--alone", "--data-dir", f"{self._folder.path}/"]
         command += ["--advertise", self._folder.address, "--json-failure"]
         if classes:
             command.append("--convert-to-files")
