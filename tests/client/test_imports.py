@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import functools
 import graphlib
+import importlib
 import json
 import pickle
 import re
@@ -16,6 +17,7 @@ import pytest
 
 import concoord
 from concoord._base.old_names import MOVED
+from concoord._concoord import BUILTIN_CLASSES
 from concoord._host import waits
 from concoord._host.old_versions.shared_waits import Waits
 from concoord._wiring import HOMES
@@ -269,15 +271,10 @@ def test_pickles_name_the_modules_of_release_2_3() -> None:
 
 
 @pytest.mark.parametrize("package", ["concoord.object", "concoord.proxy"])
-def test_built_in_class_needs_no_file_for_its_module(package: str) -> None:
-    program = f"""
-import importlib.util, pickle, {package} as package
-package.__path__ = []
-from {package}.rlock import RLock
-assert RLock is package.RLock is pickle.loads(pickle.dumps(RLock))
-assert importlib.util.find_spec("{package}.unknown") is None
-"""
-    subprocess.run([sys.executable, "-c", program], check=True)
+def test_each_built_in_class_has_its_module(package: str) -> None:
+    for name in (dotted.rpartition(".")[2] for dotted in BUILTIN_CLASSES):
+        cls = getattr(importlib.import_module(f"{package}.{name.lower()}"), name)
+        assert cls is getattr(sys.modules[package], name) is pickle.loads(pickle.dumps(cls))
 
 
 def test_pickle_has_the_bytes_of_release_2_0() -> None:

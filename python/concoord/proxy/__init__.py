@@ -1,18 +1,13 @@
 """The proxies of the built-in and ready-made objects, as in `from concoord.proxy import Lock`.
 
-Each class also has a module, as in `concoord.proxy.lock.Lock`. Type checkers know these modules
-only for the classes of release 2.0.
+Each class also has a module, as in `concoord.proxy.lock.Lock`.
 """
 
-import sys
 from typing import Any
 
 from concoord._base.ready_made import READY_MADE
 from concoord._client.builtin_objects import proxy_class
-from concoord._client.class_modules import ClassModules, ready_made_proxy
-
-# Last, so that the files of this package come first.
-sys.meta_path.append(ClassModules(__name__))
+from concoord._client.class_modules import ready_made_proxy
 
 
 def __getattr__(name: str) -> Any:

@@ -1,0 +1,3 @@
+"""The proxy of a Keyspace."""
+
+from concoord.proxy import Keyspace as Keyspace
