@@ -346,16 +346,15 @@ def work(n):
         time.sleep(0.05)
         print(n, flush=True)
 wait([spawn(work, n) for n in range(3)])
-if len(sys.argv) > 3:
-    from tooz import coordination
-    made = coordination.get_coordinator(f"concoord://{sys.argv[1]}", b"green")
-    made.start()
-    def work(n):
-        with made.get_lock(b"green"):
-            time.sleep(0.05)
-            print(n, flush=True)
-    wait([spawn(work, n) for n in range(2)])
-    made.stop()
+from tooz import coordination
+made = coordination.get_coordinator(f"concoord://{sys.argv[1]}", b"green")
+made.start()
+def work(n):
+    with made.get_lock(b"green"):
+        time.sleep(0.05)
+        print(n, flush=True)
+wait([spawn(work, n) for n in range(2)])
+made.stop()
 """
 
 
@@ -363,15 +362,9 @@ if len(sys.argv) > 3:
 def test_green_threads_acquire_the_lock_in_turn(cluster: Cluster, library: str) -> None:
     if importlib.util.find_spec(library) is None:
         pytest.skip(f"{library} is not installed")
-    tooz = [] if sys.version_info < (3, 11) else ["tooz"]
-    ended = run(
-        GREEN,
-        cluster.address,
-        library,
-        *tooz,
-    )
+    ended = run(GREEN, cluster.address, library)
     assert ended.stderr == ""
-    assert sorted(ended.stdout.split()) == sorted("012" + "01" * bool(tooz))
+    assert sorted(ended.stdout.split()) == sorted("012" + "01")
 
 
 EXIT = """

@@ -73,8 +73,8 @@ def test_stand_in_has_the_attributes_and_equality_of_the_original() -> None:
             assert same == back
             assert repr(same) == repr(back)
         # The value of `TAKEN` has no encoding. A stand-in does not print the field that is excluded
-        # from comparisons. In Python 3.10, a combination of flags has no name.
-        if value is not State.TAKEN and value is not TICKET and getattr(value, "name", True):
+        # from comparisons.
+        if value is not State.TAKEN and value is not TICKET:
             assert repr(back) == repr(value)
         if type(value).__hash__ is None:
             with pytest.raises(TypeError, match="unhashable type"):

@@ -41,7 +41,7 @@ def run(folder: Path, *command: str) -> subprocess.CompletedProcess[str]:
 
 
 def mypy(folder: Path) -> Reports:
-    options = "--strict", "--python-version=3.10", "--output=json"
+    options = "--strict", "--python-version=3.11", "--output=json"
     checked = run(folder, "mypy", *options, ".")
     assert checked.returncode == 1, checked.stdout + checked.stderr
     reports: Reports = {}
@@ -53,7 +53,7 @@ def mypy(folder: Path) -> Reports:
 
 def pyright(folder: Path) -> Reports:
     # With `--outputjson`, it does not ask PyPI for a newer version.
-    options = "--outputjson", "--pythonversion", "3.10", "--pythonpath", sys.executable
+    options = "--outputjson", "--pythonversion", "3.11", "--pythonpath", sys.executable
     files = [file.name for file in folder.glob("*.py*") if file.is_file() and file.stem != "shapes"]
     checked = run(folder, "pyright", *options, *files)
     assert checked.returncode == 1, checked.stdout + checked.stderr

@@ -272,7 +272,7 @@ def other_pythons() -> dict[int, str]:
     """Return the installed interpreters that the package supports, by their minor version."""
     pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
     found = {}
-    for minor in sorted(set(range(10, 20)) - {sys.version_info.minor}):
+    for minor in sorted(set(range(11, 20)) - {sys.version_info.minor}):
         name = f"python3.{minor}"
         for python in filter(None, [*pyenv.glob(f"versions/*/bin/{name}"), shutil.which(name)]):
             if subprocess.run([python, "-V"], capture_output=True, check=False).returncode == 0:

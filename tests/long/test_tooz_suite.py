@@ -11,7 +11,6 @@ SUITES = ["tooz.tests.test_coordination", "tooz.tests.test_partitioner"]
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Python 3.11")
 def test_driver_passes_the_tests_of_tooz(concoord_cluster, tmp_path):
     # Ignore the settings of this repository for pytest.
     command = [sys.executable, "-m", "pytest", "-q", "-rs", "-c", os.devnull, "--timeout", "60"]

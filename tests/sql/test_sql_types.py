@@ -192,8 +192,7 @@ def check_type(found: Any, expected: Any) -> None:
         for name, part in found.children:
             check_type(part, expected[name])
     else:
-        # DuckDB 1 turns the type NULL into INTEGER.
-        assert str(found) in (('"NULL"', "INTEGER") if expected == "NULL" else (expected,))
+        assert str(found) == ('"NULL"' if expected == "NULL" else expected)
 
 
 def check_value(found: Any, stored: Any, exported: Any, sql_type: Any) -> None:

@@ -285,7 +285,7 @@ class TransactionBlock(Block):
         target = f"{class_name.rpartition('.')[2] or 'the object'} {name!r:.200}"
         call = f"call {self.failed} ({method})" if method != CREATE else "the constructor"
         note = f"The transaction has no effect: it failed at {call} of {target}."
-        # This does what `add_note` does since Python 3.11, but also works for a frozen exception.
+        # This does what `add_note` does, but also works for a frozen exception.
         vars(error)["__notes__"] = [*vars(error).get("__notes__", ()), note]
         raise error
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from concoord._base.search import Row, Search
     from concoord._concoord import Client
 
-    # Python 3.10 has no defaults of type variables. A plain `Rows` must still mean `Rows[Row]`.
+    # Before Python 3.13, a type variable has no default. A plain `Rows` must mean `Rows[Row]`.
     R_co = typing_extensions.TypeVar("R_co", covariant=True, default=Row)
 else:
     R_co = TypeVar("R_co", covariant=True)

@@ -95,9 +95,8 @@ def write_parquet(relation: DuckDBPyRelation, path: str) -> None:
 
 
 def _rows(connection: DuckDBPyConnection, relation: DuckDBPyRelation) -> Iterator[Sequence[Any]]:
-    # From DuckDB 2 on, a relation would keep all its rows in memory, and only a connection streams.
-    is_streaming = hasattr(type(relation), "fetchmany")
-    result: Any = relation if is_streaming else connection.execute(relation.sql_query())
+    # A relation would keep all its rows in memory. Only a connection streams.
+    result = connection.execute(relation.sql_query())
     while piece := result.fetchmany(_PIECE_ROWS):
         yield from piece
 

@@ -53,5 +53,5 @@ def _has_objects(cls: type) -> bool:
 
 
 def _is_class(value: object) -> TypeGuard[type]:
-    # In Python 3.10, an alias such as `list[int]` passes `isinstance`.
+    # Not `isinstance`, which would run the code of lazy objects.
     return issubclass(type(value), type)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-_VERSION_MIN = (1, 5)
+_VERSION_MIN = (2, 0)
 
 _ADVICE = "pip install 'concoord-rs[sql]'"
 

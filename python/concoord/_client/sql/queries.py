@@ -36,10 +36,7 @@ async def query_in_task(client: Client, query: str, params: object) -> DuckDBPyR
     def run() -> DuckDBPyRelation:
         relation = _relation(copier, query, params)
         # A relation is lazy, so the query would otherwise run when the task fetches the rows.
-        # DuckDB 1 has only the second of these methods.
-        name = "materialize" if hasattr(type(relation), "materialize") else "execute"
-        finished: DuckDBPyRelation = getattr(relation, name)()
-        return finished
+        return relation.materialize()
 
     try:
         return await asyncio.to_thread(run)

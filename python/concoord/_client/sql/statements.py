@@ -38,8 +38,7 @@ def check(connection: duckdb.DuckDBPyConnection, query: str) -> None:
     statements = connection.extract_statements(query)
     if not statements:
         raise RefusedError("the query is empty: write one such as SELECT count(*) FROM Invoice")
-    # DuckDB 1 precedes a `PIVOT` with statements of its own, which have no text.
-    types = [it.type.name for it in statements if it.query or it.type.name != "CREATE"]
+    types = [it.type.name for it in statements]
     tokens = _tokens(query)
     is_change = _CHANGING_PART.search(" ".join(tokens)) is not None
     if is_change or not _QUERY_TYPES.issuperset(types) or not _begins_as_query(tokens):

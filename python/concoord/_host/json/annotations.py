@@ -124,8 +124,7 @@ class Shapes:
             return choice(typing.get_args(annotation))
         parts = [it if it is ... else self.of(it, scope) for it in typing.get_args(annotation)]
         if origin is tuple and ... not in parts and hasattr(annotation, "__args__"):
-            is_empty = typing.get_args(annotation) == ((),)  # in Python 3.10
-            return containers.fixed_tuple([] if is_empty else typing.cast("list[Shape]", parts))
+            return containers.fixed_tuple(typing.cast("list[Shape]", parts))
         return self._applied(origin, [it for it in parts if isinstance(it, Shape)], scope)
 
     def _applied(self, origin: Any, parts: list[Shape], scope: Scope) -> Shape:

@@ -52,7 +52,7 @@ _DURATION = (
     r"(?:T(?=.)(?:(\d+)H)?(?:(\d+)M)?(?:(\d+)(?:[.,](\d+))?S)?)?"
 )
 
-_CLOCK_END = r"(?<=:\d\d)(?:[.,](\d+))?([Zz]|[-+][\d:]+)?$"
+_SMALL_Z = r"(:\d\d(?:[.,]\d+)?)z$"
 
 
 def _single(cls: type, what: str, schema: Schema, **parsers: Callable[[Any], Any]) -> Shape:
@@ -90,13 +90,8 @@ def _float(number: int) -> float:
 
 
 def _iso(text: str) -> str:
-    """Return a time as Python 3.10 reads it: without `Z`, and with six digits after the point."""
-
-    def replace(found: re.Match[str]) -> str:
-        fraction = f".{found[1]:0<6.6}" if found[1] else ""
-        return fraction + (found[2] or "").upper().replace("Z", "+00:00")
-
-    return re.sub(_CLOCK_END, replace, text, count=1)
+    """Return a time with a capital `Z`. RFC 3339 also allows `z`, but Python does not."""
+    return re.sub(_SMALL_Z, r"\1Z", text)
 
 
 def _duration(text: str) -> datetime.timedelta:

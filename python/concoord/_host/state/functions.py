@@ -105,8 +105,8 @@ def _text_of(function: FunctionType) -> str | None:
 def _find_text(module: ModuleType, file: str, code: CodeType, mangles: bool) -> str | None:
     """Find the source text of a lambda's code object, or return `None`.
 
-    A line may have several lambdas, and Python 3.10 records no columns. So this compiles each
-    lambda on that line, and compares the result with `code`.
+    A line may have several lambdas, and Python can be told to record no columns. So this compiles
+    each lambda on that line, and compares the result with `code`.
     """
     tree = ast.parse(_source(module, file))
     if mangles:
@@ -181,13 +181,8 @@ def _meaning(constant: object) -> object:
         constant.co_posonlyargcount,
         constant.co_kwonlyargcount,
         constant.co_flags & _SIGNATURE_FLAGS,
-        # Skip the qualified names of inner functions, which Python 3.10 stores as constants.
-        [_meaning(it) for it in constant.co_consts if not _is_inner_name(it)],
+        [_meaning(it) for it in constant.co_consts],
     ]
-
-
-def _is_inner_name(constant: object) -> bool:
-    return type(constant) is str and "<lambda>.<locals>." in constant
 
 
 @functools.lru_cache(_CACHED_MAX)
