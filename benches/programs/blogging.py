@@ -1,7 +1,7 @@
 """The classes of the benchmark `pages`, and its data."""
 
 import random
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
 import concoord
@@ -11,7 +11,7 @@ PROLIFIC = 20
 """A fifth of the articles go to this many authors. The rest are spread over all authors."""
 
 TAGS = [f"tag{it}" for it in range(100)]
-START = datetime(2020, 1, 1, tzinfo=timezone.utc)
+START = datetime(2020, 1, 1, tzinfo=UTC)
 
 
 class Draft(NamedTuple):

@@ -9,7 +9,7 @@ import math
 import os
 import secrets
 from collections.abc import AsyncIterator
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import Annotated
 from uuid import uuid4
 
@@ -192,7 +192,7 @@ async def my_orders(me: Me, session: Session, after: str | None = None) -> Page:
 
 @app.get("/unpaid", dependencies=[Depends(admin)])
 async def unpaid_for_an_hour(session: Session, after: str | None = None) -> Page:
-    ago = datetime.now(timezone.utc) - timedelta(hours=1)
+    ago = datetime.now(UTC) - timedelta(hours=1)
     return await page_of(
         session.find(Order.by_status, "unpaid", stop=ago, limit=PAGE_SIZE, after=after, call="read")
     )

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import httpx
@@ -128,7 +128,7 @@ def test_my_orders_come_in_pages_with_the_newest_first(web: httpx.Client) -> Non
 
 def test_only_old_and_unpaid_orders_are_overdue(cluster: Cluster, web: httpx.Client) -> None:
     for name, minutes in {"new": 50, "old": 70, "paid": 70}.items():
-        created = datetime.now(timezone.utc) - timedelta(minutes=minutes)
+        created = datetime.now(UTC) - timedelta(minutes=minutes)
         ticket = Ticket(order=name, user="", show="", seat=1, cents=1, created=created)
         with Order(cluster.address, name=name) as order:
             concoord.create(order, ticket)

@@ -1,7 +1,7 @@
 """The data of a ticket shop, and the rules that change it."""
 
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Literal
 from uuid import uuid4
 
@@ -25,7 +25,7 @@ class Ticket(BaseModel):
     show: str
     seat: int
     cents: int
-    created: datetime = Field(default_factory=lambda: datetime.now(timezone.utc))
+    created: datetime = Field(default_factory=lambda: datetime.now(UTC))
     status: Literal["unpaid", "paid"] = "unpaid"
 
 

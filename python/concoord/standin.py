@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from concoord._base import rules as _rules
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
 __all__ = ["Record", "Row", "Unreadable"]
 

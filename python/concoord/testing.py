@@ -44,8 +44,7 @@ from concoord.proxy import Counter
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
-
-    from typing_extensions import Self
+    from typing import Self
 
 __all__ = ["Cluster", "LocalJobs", "LocalObjects", "Replica"]
 

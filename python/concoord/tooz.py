@@ -37,8 +37,7 @@ from concoord.proxy.readwritelock import ReadWriteLock
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
-
-    from typing_extensions import Self
+    from typing import Self
 
 __all__ = ["ConcoordDriver", "ConcoordLock"]
 

@@ -9,7 +9,18 @@ import enum
 import functools
 from collections.abc import Iterable, Mapping, Sequence
 from decimal import Decimal
-from typing import TYPE_CHECKING, Annotated, Any, Generic, Literal, NamedTuple, NewType, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Annotated,
+    Any,
+    Generic,
+    Literal,
+    NamedTuple,
+    NewType,
+    NotRequired,
+    Self,
+    TypeVar,
+)
 from typing import Optional as Maybe
 from typing import Union as OneOf
 from uuid import UUID
@@ -17,7 +28,7 @@ from uuid import UUID
 import attrs
 import pydantic
 from annotated_types import Gt, Lt, MaxLen
-from typing_extensions import NotRequired, Self, TypeAliasType, TypedDict
+from typing_extensions import TypeAliasType, TypedDict
 
 import concoord
 from concoord.exception import BlockingReturn, UnblockingReturn

@@ -35,7 +35,7 @@ class Single(NamedTuple):
 
 
 class Overdrawn(Exception):  # noqa: N818 - its name must not tell what it is
-    class Reason(str, enum.Enum):
+    class Reason(str, enum.Enum):  # noqa: UP042
         LIMIT = "LIMIT"
 
 

@@ -76,7 +76,7 @@ class Depot:
 
     def receive(self, label):
         shelf = Shelf(random.randrange(100), self.dice.randrange(100))
-        now = datetime.datetime.now(datetime.timezone.utc)
+        now = datetime.datetime.now(datetime.UTC)
         parcel = Parcel(uuid.uuid4(), label, random.choice(list(Size)), shelf, now)
         self.parcels[parcel.id] = parcel
         self.ids.add(parcel.id)

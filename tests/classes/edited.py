@@ -48,7 +48,7 @@ class Invoice:
         self.weight = 1.5
         self.is_sent = False
         self.due = datetime.date(2030, 1, 31)
-        self.sent_at = datetime.datetime(2030, 1, 1, tzinfo=datetime.timezone.utc)
+        self.sent_at = datetime.datetime(2030, 1, 1, tzinfo=datetime.UTC)
         self.id = uuid.UUID(int=1)
         self.lines = concoord.SortedDict({"tea": {"count": 1}})
         self._secret = "hidden"

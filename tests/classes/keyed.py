@@ -21,7 +21,7 @@ class Level(enum.IntEnum):
     HIGH = 9
 
 
-class Word(str, enum.Enum):
+class Word(str, enum.Enum):  # noqa: UP042
     YES = "y"
 
 

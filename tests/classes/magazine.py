@@ -1,7 +1,7 @@
 """A small application with users and articles, for the tests of the web console."""
 
 import uuid
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import concoord
 
@@ -24,7 +24,7 @@ class Article:
 
     def __init__(self, author, title, tags):
         self.author = author
-        self.created = datetime.now(timezone.utc)
+        self.created = datetime.now(UTC)
         self.tags = tags
         self.title = title
         self.body = 'It\'s a "long" story. ' * 30

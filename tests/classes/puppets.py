@@ -83,7 +83,7 @@ class Reduced(list):
 VALUES = {
     "line": lambda n: Line(decimal.Decimal(n) / 4, [Color(1 + n % 2)]),
     "model": lambda n: Customer(name=str(n)),
-    "moment": lambda _: (datetime.datetime.now(datetime.timezone.utc), uuid.uuid4()),
+    "moment": lambda _: (datetime.datetime.now(datetime.UTC), uuid.uuid4()),
     "points": lambda n: {Point(n), Point(8 * n)},
     "deque": lambda n: collections.deque([n], 3),
     "groups": lambda n: collections.defaultdict(list, {n: [Point(n)]}),
@@ -335,7 +335,7 @@ def do_misuse(_self, _, how):
     """Do something whose result has changed with version 3."""
     try:
         if how == "date":
-            concoord.call_at(datetime.datetime.now(datetime.timezone.utc), "run", [])
+            concoord.call_at(datetime.datetime.now(datetime.UTC), "run", [])
         elif how == "exception":
             concoord.get(Puppet, "a").run([("fail_with_field",)])
         else:

@@ -18,7 +18,7 @@ class Size(enum.Enum):
     LARGE = 2
 
 
-class Color(str, enum.Enum):
+class Color(str, enum.Enum):  # noqa: UP042
     RED = "red"
 
 

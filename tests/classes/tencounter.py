@@ -100,7 +100,7 @@ class TenCounter(Base):
             "secrets": (secrets.token_hex(4), secrets.randbelow(100)),
             "dates": (
                 datetime.datetime.now(),
-                datetime.datetime.now(datetime.timezone.utc),
+                datetime.datetime.now(datetime.UTC),
                 datetime.datetime.today(),
                 datetime.date.today(),
             ),

@@ -21,7 +21,7 @@ class Unset:
 MISSING, UNSET = object(), Unset()
 
 
-class State(str, enum.Enum):
+class State(str, enum.Enum):  # noqa: UP042
     OPEN = "open"
 
 
@@ -55,7 +55,7 @@ class Order:
 
     def fill(self):
         self.customer, self.lines = Customer(name="bob"), {State.OPEN: [Line(decimal.Decimal(5))]}
-        self.stamp = datetime.datetime.now(datetime.timezone.utc), uuid.uuid4()
+        self.stamp = datetime.datetime.now(datetime.UTC), uuid.uuid4()
         return concoord.call_later(60, "expire", 1, reason="late")
 
     def expire(self, _days, reason):

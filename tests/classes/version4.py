@@ -166,9 +166,7 @@ class Diary:
     @concoord.readonly
     def between(self, start, stop):
         """Return the keys of the index and of the mapping in a range of seconds since 1970."""
-        start, stop = (
-            datetime.datetime.fromtimestamp(it, datetime.timezone.utc) for it in (start, stop)
-        )
+        start, stop = (datetime.datetime.fromtimestamp(it, datetime.UTC) for it in (start, stop))
         rows = concoord.find(Diary.by_start, "D", start=start, stop=stop)
         keys = [row.key[1] for row in rows], self.slots.keys(start=start, stop=stop)
         return [[it.timestamp() for it in each] for each in keys]

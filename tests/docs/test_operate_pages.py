@@ -11,7 +11,7 @@ import re
 import shlex
 import socket
 import subprocess
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -152,7 +152,7 @@ def test_service_is_deployed_blocked_and_repaired(web: httpx.Client) -> None:
     assert web.post(f"/orders/{name}/confirm").status_code == 200
 
     until(lambda: "paid" in shell(f"{show} --backup $ARCHIVE"))
-    before = f"'{datetime.now(timezone.utc):%F %T} UTC'"
+    before = f"'{datetime.now(UTC):%F %T} UTC'"
     shell(f"concoord call --class Order --name {name} discount -b $CLUSTER")
     assert order()["cents"] == 0
     for words in "objects history", "objects restore", "objects show":

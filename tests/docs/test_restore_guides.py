@@ -14,7 +14,7 @@ import subprocess
 import sys
 import textwrap
 from contextlib import closing
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -165,7 +165,7 @@ def test_cluster_goes_back_to_a_time_and_undoes_that(hosts: Hosts):
     cart.add("good")
     show = "concoord objects show shop.Cart ada --state --backup $ARCHIVE || true"
     hosts.until(lambda: "good" in hosts.shell(show))
-    before = f"'{datetime.now(timezone.utc):%F %T.%f} UTC'"
+    before = f"'{datetime.now(UTC):%F %T.%f} UTC'"
 
     cart.add("bad")
     lock = db.get(Lock, "door")
@@ -231,7 +231,7 @@ def test_new_cluster_starts_from_the_archive(hosts: Hosts, are_disks_lost: bool)
     hosts.call("add", "tea")
     show = "concoord objects show shop.Cart ada --state --backup $ARCHIVE || true"
     hosts.until(lambda: "tea" in hosts.shell(show))
-    before = f"'{datetime.now(timezone.utc):%F %T.%f} UTC'"
+    before = f"'{datetime.now(UTC):%F %T.%f} UTC'"
     for n in range(3):
         hosts.kill(n)
 
@@ -308,7 +308,7 @@ def make_a_mistake(hosts: Hosts) -> str:
     hosts.call("add", "good")
     show = "concoord objects show shop.Cart ada --state --backup $ARCHIVE || true"
     hosts.until(lambda: "good" in hosts.shell(show))
-    before = f"--at '{datetime.now(timezone.utc):%F %T.%f} UTC'"
+    before = f"--at '{datetime.now(UTC):%F %T.%f} UTC'"
     hosts.call("add", "bad")
     return before
 

@@ -370,7 +370,7 @@ def test_random_transactions_agree_with_model(db: LocalObjects, seed: int) -> No
             assert {"number": invoice.number, "price.cents": invoice.price.cents} == values
 
 
-UTC = datetime.timezone.utc
+UTC = datetime.UTC
 NOON = datetime.datetime(2030, 6, 1, 12, tzinfo=UTC)
 
 

@@ -18,7 +18,7 @@ from concoord.testing import Cluster, LocalObjects
 
 pytestmark = pytest.mark.filterwarnings("error::concoord.exception.ConcoordWarning")
 
-NOON = dt.datetime(2030, 1, 2, 12, tzinfo=dt.timezone.utc)
+NOON = dt.datetime(2030, 1, 2, 12, tzinfo=dt.UTC)
 
 CLASHES = [
     ("42", 42, "a number where stored keys have a str"),

@@ -278,7 +278,7 @@ def test_result_of_a_row_is_not_changed_by_later_rows(shape):
     assert [it["list"] if shape == "plain" else it for it in firsts] == [["a"], ["b"]]
 
 
-@pytest.mark.parametrize("zone", [None, dt.timezone.utc])
+@pytest.mark.parametrize("zone", [None, dt.UTC])
 @pytest.mark.parametrize(
     "time", [dt.datetime.min, dt.datetime.max, dt.datetime(987, 6, 5, 4, 3, 2, 10, fold=1)]
 )

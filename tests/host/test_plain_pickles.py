@@ -147,7 +147,7 @@ class OwnZone(datetime.tzinfo):
 
 
 def test_time_in_a_zone_of_the_user_is_left_to_pickle():
-    moment = datetime.datetime(2027, 1, 1, tzinfo=datetime.timezone.utc)
+    moment = datetime.datetime(2027, 1, 1, tzinfo=datetime.UTC)
     assert plain.copy_mutable_parts(Line(moment)).product is moment
     in_own_zone = moment.replace(tzinfo=OwnZone())
     assert plain.copy_mutable_parts(Line(in_own_zone)) is None

@@ -283,7 +283,7 @@ def test_input_from_other_languages_is_validated_once(shop: Any, sent: Any, expe
 def test_input_is_refused_if_its_validation_depends_on_the_host(shop: Any) -> None:
     with pytest.raises(TypeError, match="Plugin contains ImportString"):
         shop.echo(raw(Plugin, target="this"))
-    tomorrow = datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(days=1)
+    tomorrow = datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=1)
     with pytest.raises(TypeError, match="Meeting contains a future datetime"):
         shop.echo(raw(Meeting, at=tomorrow))
     assert shop.echo(Meeting(at=tomorrow))[1].at == tomorrow

@@ -215,7 +215,7 @@ def check_value(found: Any, stored: Any, exported: Any, sql_type: Any) -> None:
     elif sql_type == "VARCHAR":
         assert found == str(stored)
     elif sql_type == "TIMESTAMP WITH TIME ZONE":
-        assert (found, found.utcoffset()) == (stored.astimezone(dt.timezone.utc), dt.timedelta())
+        assert (found, found.utcoffset()) == (stored.astimezone(dt.UTC), dt.timedelta())
     else:
         assert found == stored
 
@@ -280,7 +280,7 @@ def test_times_while_the_clocks_change_have_the_moments_of_python(db) -> None:
     db.get(Shelf, "a").add_times("Europe/Berlin", times)
     local = Shelf()
     local.add_times("Europe/Berlin", times)
-    expected = [it.astimezone(dt.timezone.utc) for it in local.times]
+    expected = [it.astimezone(dt.UTC) for it in local.times]
     assert db.sql("SELECT times FROM Shelf").fetchall() == [(expected,)]
 
 

@@ -26,8 +26,7 @@ from concoord.exception import (
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-    from typing_extensions import Self
+    from typing import Self
 
 PIECE_CALLS_MAX = 128
 PIECE_BYTES_MAX = 1 << 20

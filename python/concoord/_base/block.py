@@ -21,8 +21,7 @@ from concoord.exception import FailedCall, TransactionError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
-
-    from typing_extensions import Self
+    from typing import Self
 
 _block: contextvars.ContextVar[Block | None] = contextvars.ContextVar("transaction", default=None)
 

@@ -28,8 +28,7 @@ from concoord.exception import (
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Generator
-
-    from typing_extensions import Self
+    from typing import Self
 
     from concoord._client.builtin_objects import Roles
     from concoord._client.proxy import Party

@@ -18,7 +18,7 @@ from concoord._client.subscriptable import Subscriptable
 from concoord.exception import NoSuchMethodError
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from concoord._concoord import Client
 

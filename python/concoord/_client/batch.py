@@ -10,7 +10,7 @@ from concoord._client.green import wait_for
 from concoord.exception import TransactionError
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from concoord._concoord import Client
 

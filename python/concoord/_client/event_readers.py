@@ -14,7 +14,7 @@ from concoord._concoord import POLL_WAIT_SECONDS, decode_event
 from concoord.exception import ClosedError
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from concoord._concoord import Client
 

@@ -9,7 +9,7 @@ import re
 import sys
 import time
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Literal
 
 from concoord._base.block import refuse_in_block
@@ -20,8 +20,7 @@ from concoord.exception import HistoryLostError, NoHistoryError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-    from typing_extensions import Self
+    from typing import Self
 
     from concoord._concoord import Client
 
@@ -34,7 +33,7 @@ FOLLOW_SECONDS = 0.2
 """The pause between two queries that follow the history."""
 
 AGE_SECONDS_MAX = 1e9
-EPOCH = datetime.fromtimestamp(0, timezone.utc)
+EPOCH = datetime.fromtimestamp(0, UTC)
 
 
 @dataclass(frozen=True, slots=True)

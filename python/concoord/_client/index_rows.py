@@ -13,8 +13,9 @@ from concoord._client.object_names import class_client
 from concoord._client.search_pages import Pages
 
 if TYPE_CHECKING:
+    from typing import Self
+
     import typing_extensions
-    from typing_extensions import Self
 
     from concoord._base.search import Row, Search
     from concoord._concoord import Client

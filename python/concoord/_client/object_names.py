@@ -15,8 +15,7 @@ from concoord.exception import RefusedError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-    from typing_extensions import Self
+    from typing import Self
 
     from concoord._concoord import Client
 

@@ -23,8 +23,7 @@ from concoord.exception import NoSuchMethodError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-
-    from typing_extensions import Self
+    from typing import Self
 
 P = TypeVar("P", bound="BaseObjectProxy")
 

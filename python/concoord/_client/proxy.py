@@ -33,8 +33,7 @@ from concoord.exception import (
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-    from typing_extensions import Self
+    from typing import Self
 
     from concoord._base.interface import Interface
 

@@ -31,9 +31,10 @@ from concoord._values.forwarding import NOT_GIVEN
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from datetime import datetime
+    from typing import Self
 
     from duckdb import DuckDBPyRelation
-    from typing_extensions import Self, Unpack
+    from typing_extensions import Unpack
 
     from concoord._base.index import IndexOf
     from concoord._base.search import (

@@ -17,7 +17,7 @@ from concoord._concoord import Client, UnsentCalls
 from concoord.exception import TransactionError
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from concoord._base.batch_block import Outcome
     from concoord._concoord import SentCalls

@@ -12,8 +12,7 @@ from concoord.exception import FailedCall, TooLargeError, TransactionError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-    from typing_extensions import Self
+    from typing import Self
 
     from concoord._base.block import Placeholder
 

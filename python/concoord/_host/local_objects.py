@@ -59,8 +59,9 @@ from concoord.exception import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
     from types import ModuleType
+    from typing import Self
 
-    from typing_extensions import Self, Unpack
+    from typing_extensions import Unpack
 
     from concoord._base.batch_block import Outcome
     from concoord._base.block import Placeholder
@@ -529,7 +530,7 @@ class _Clock:
         except ImportError:
             raise ImportError("now= needs a package: pip install 'concoord-rs[clock]'") from None
         # A worker's time zone is UTC. `time_machine` takes the zone of its argument, so convert.
-        utc = datetime.timezone.utc
+        utc = datetime.UTC
         self._start = start.astimezone(utc) if start.tzinfo else start.replace(tzinfo=utc)
 
     def at(self, passed_ms: int) -> Any:

@@ -19,7 +19,7 @@ from concoord._host.runtime import search_results
 from concoord._host.runtime.cursors import cursor_at
 from concoord.testing import LocalObjects
 
-TIMES = [dt.datetime(2000 + it, 1, 1, it, tzinfo=dt.timezone.utc) for it in range(3)]
+TIMES = [dt.datetime(2000 + it, 1, 1, it, tzinfo=dt.UTC) for it in range(3)]
 GROUPS = {
     "": ["", "a", "a", "a\0", "é"],
     "bool": [False, True],

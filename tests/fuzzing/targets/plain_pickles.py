@@ -155,7 +155,7 @@ PLAIN = [
     lambda _: [[], (), {}, set(), frozenset(), "", b"", "a", Line, int, float("nan")],
     lambda _: [Colour.RED, Colour.BLUE, Access.READ, fractions.Fraction(1, 3), range(5)],
     lambda _: [Decimal("1.50"), uuid.UUID(int=1 << 127), dt.date.min, dt.timedelta(1, 2, 3)],
-    lambda _: dt.datetime(2027, 1, 1, fold=1, tzinfo=dt.timezone.utc),
+    lambda _: dt.datetime(2027, 1, 1, fold=1, tzinfo=dt.UTC),
     lambda _: Reference(Line, "name"),
 ]
 """Builders of values that the driver must pickle itself, provided that it can pickle the parts."""

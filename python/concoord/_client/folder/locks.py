@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from concoord._base.no_fork import no_fork
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from concoord._client.folder.notices import Notice
 

@@ -461,7 +461,7 @@ def _install_datetime() -> None:
         return at.replace(microsecond=_time_ns // 1_000 % 1_000_000)
 
     def utcnow(cls: Any) -> Any:
-        return now(cls, datetime.timezone.utc).replace(tzinfo=None)
+        return now(cls, datetime.UTC).replace(tzinfo=None)
 
     def today(cls: Any) -> Any:
         return cls.fromtimestamp(_time_ns // 1_000_000_000)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections.abc
 import functools
 import gc
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Never, TypeVar, cast
 
 from concoord._base import rules
 from concoord._base.facets import MISSING, OPERATORS, Kind, declared, has_operator, kind_of
@@ -149,7 +149,7 @@ def without_atomic(function: Any) -> Any:
 
 
 def get(
-    cls: type[T] = NOT_GIVEN, name: ObjectName = NOT_GIVEN, /, *extra: NoReturn, **arguments: Any
+    cls: type[T] = NOT_GIVEN, name: ObjectName = NOT_GIVEN, /, *extra: Never, **arguments: Any
 ) -> T:
     """Return another object in a method. Calls of that object become part of the running call.
 

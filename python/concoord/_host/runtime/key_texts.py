@@ -176,7 +176,7 @@ class _Reader:
         """Parse a date as midnight in UTC, if the stored keys are datetimes with a time zone."""
         with contextlib.suppress(ValueError):
             day = datetime.date.fromisoformat(text)
-            key = sort_key(datetime.datetime.combine(day, datetime.time(), datetime.timezone.utc))
+            key = sort_key(datetime.datetime.combine(day, datetime.time(), datetime.UTC))
             if any(sort_key(it)[0] == key[0] for it in self._examples(place)):
                 return [key]
         return []
