@@ -541,7 +541,7 @@ class CallCancelledError(RefusedError):
 
 
 class NoHistoryError(RefusedError):
-    """The replica keeps no history: it runs with `--history 0`, or the cluster has release 2.0.
+    """The replica keeps no history, because it runs with `--history 0`.
 
     >>> from concoord.testing import Cluster
     >>> with Cluster(1, options=["--history", "0"]) as cluster:

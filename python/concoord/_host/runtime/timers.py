@@ -50,8 +50,7 @@ def call_later(seconds: Duration, method: str, /, *args: Any, **kwargs: Any) -> 
 
     Args:
         seconds: A `Duration`. Even with 0, the timer fires only after the running call, with a
-            later log entry. While the cluster has the version of release 2.0, the duration must be
-            a number.
+            later log entry.
         method: The name of the method. Its result is ignored, and its exception is logged.
         *args: The positional arguments of the method.
         **kwargs: The keyword arguments of the method.
