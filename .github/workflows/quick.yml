@@ -28,7 +28,7 @@ jobs:
       fail-fast: false
       matrix:
         command:
-          - scripts/test format spelling unused-dependencies licenses ruff mypy
+          - scripts/test format spelling unused-dependencies licenses ruff mypy lint-
           - scripts/test clippy
           - cargo clippy --workspace --no-default-features -- -D warnings
           # The tests of the excluded crates are in Python.
@@ -38,6 +38,9 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - run: $COMMAND
         env:
           COMMAND: ${{ matrix.command }}
