@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use concoord_protocol::value::Value;
-use concoord_gateway::{Compat, GatewayConfig, serve_stream};
+use concoord_gateway::{GatewayConfig, serve_stream};
 use concoord_json as json;
 use tokio::io::{AsyncReadExt, join, repeat};
 use tokio::runtime::{Builder, Runtime};
@@ -30,7 +30,6 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
         origins: vec!["http://localhost:5173".parse().unwrap()],
         timeout: Duration::from_secs(1),
         idle_timeout: Duration::from_secs(1),
-        compat: Compat::default(),
         faults: None,
     };
     let mut answers = Vec::new();

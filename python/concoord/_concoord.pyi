@@ -46,7 +46,6 @@ __all__ = [
     "builtin_interface",
     "builtin_roles",
     "close_all",
-    "compat_release",
     "convert_old_object",
     "decode",
     "decode_event",
@@ -557,9 +556,6 @@ def is_on_nfs(path: PathLike[str], /) -> bool:
 
 def descendants_of_thread(thread: int) -> list[int]:
     """Return the ids of the processes that a thread has started, and of their descendants."""
-
-def compat_release() -> str:
-    """Return the release whose behaviour `CONCOORD_COMPAT` asks for."""
 
 def builtin_interface(class_: str, /) -> _Interface:
     """Return the interface of a built-in class."""

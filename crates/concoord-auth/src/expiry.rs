@@ -12,7 +12,7 @@ use jiff::tz::TimeZone;
 pub enum Expiry {
     /// At the end of this day in UTC.
     EndOf(Date),
-    /// At this time. Replicas before release 2.2 refuse such a token.
+    /// At this time.
     At(Timestamp),
 }
 

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Client, ObjectName, Value};
-use concoord_protocol::version::Version;
 use concoord_server::observe::escape;
 
-use crate::exit::{Exit, Failure, unexpected_answer};
+use crate::exit::{Failure, unexpected_answer};
 use crate::output::note;
 
 /// Calls a method that the cluster itself provides. The default name stands for the whole cluster.
@@ -46,15 +45,4 @@ pub(crate) fn note_warnings(warnings: &[String]) {
     for warning in warnings {
         note(format!("WARNING: {}.", escape::line(warning)));
     }
-}
-
-/// Fails while the cluster has an earlier version.
-pub(crate) fn require_version(client: &Client, version: Version) -> Result<(), Failure> {
-    if client.status()?.view.is_none_or(|view| view.version < version) {
-        return Err(Failure::new(
-            Exit::Refused,
-            "this works only once all replicas run this release",
-        ));
-    }
-    Ok(())
 }

@@ -6,7 +6,6 @@ use concoord_protocol::builtin;
 use concoord_protocol::classes::{ClassList, Interfaces, NameError, Prefer};
 use concoord_protocol::code::Code;
 use concoord_protocol::operation::Operation;
-use concoord_protocol::version::Version;
 use concoord_server::observe::escape;
 
 use crate::exit::{Exit, Failure, unexpected_answer};
@@ -54,14 +53,10 @@ pub(crate) fn code(client: &Client) -> Result<Code, Failure> {
     read(client, Operation::GetCode, Code::from_value)
 }
 
-/// Returns the list of the classes; `None` if the cluster has version 1, which has no such list.
-/// Only `with_counts` of hosted objects does it wait for the worker.
-pub(crate) fn list(client: &Client, with_counts: bool) -> Result<Option<ClassList>, Failure> {
-    if client.status()?.view.is_none_or(|view| view.version < Version::V2) {
-        return Ok(None);
-    }
+/// Returns the list of the classes. Only `with_counts` of hosted objects does it wait for the worker.
+pub(crate) fn list(client: &Client, with_counts: bool) -> Result<ClassList, Failure> {
     let list = client.call(Operation::ListClasses.method(), &[with_counts.into()].into())?;
-    ClassList::from_value(&list).map(Some).ok_or_else(unexpected_answer)
+    ClassList::from_value(&list).ok_or_else(unexpected_answer)
 }
 
 fn read<T>(

@@ -42,7 +42,6 @@ use commands::{console, dev, gateway};
 #[cfg(feature = "route53")]
 use commands::{route53, route53_keys};
 use concoord_auth::contains_secret;
-use concoord_os::Compat;
 use concoord_server::observe::escape;
 use exit::{EXIT_CODES, Failure};
 use options::parse;
@@ -301,11 +300,6 @@ fn run(
     python: Option<PathBuf>,
 ) -> Result<u8, Failure> {
     let own_program = || bench::program(script, python.as_deref());
-    let compat = if matches!(program.command, Some(Command::Replica(_))) {
-        Compat::default()
-    } else {
-        Compat::from_env().map_err(Failure::usage)?
-    };
     match program.command {
         Some(Command::Lock(options)) => return lock::lock(&options, &own_program()?),
         Some(Command::Semaphore(options)) => return lock::semaphore(&options, &own_program()?),
@@ -316,9 +310,9 @@ fn run(
         #[cfg(feature = "gateway")]
         Some(Command::Dev(options)) => dev::run(&options, own_program()?, python.as_deref()),
         #[cfg(feature = "gateway")]
-        Some(Command::Gateway(options)) => gateway::run(&options, compat),
+        Some(Command::Gateway(options)) => gateway::run(&options),
         #[cfg(feature = "gateway")]
-        Some(Command::Console(options)) => console::run(&options, compat),
+        Some(Command::Console(options)) => console::run(&options),
         Some(Command::Upgrade(options)) => upgrade::run(&options, python),
         Some(Command::Replica(options)) => replica::run(&options, python, None),
         Some(Command::Restore(options)) => restore::run(&options, python),
@@ -332,16 +326,16 @@ fn run(
         Some(Command::ForceSolo(options)) => force_solo::run(&options),
         Some(Command::Archive(command)) => archive::run(&command),
         Some(Command::Export(options)) => export::run(&options),
-        Some(Command::Call(options)) => call::run(&options, compat),
+        Some(Command::Call(options)) => call::run(&options),
         Some(Command::Classes(options)) => classes::run(&options),
-        Some(Command::Objects(options)) => objects::run(&options, python.as_deref(), compat),
+        Some(Command::Objects(options)) => objects::run(&options, python.as_deref()),
         Some(Command::Locks(options)) => locks::run(&options),
         Some(Command::Worker(options)) => Err(worker::run(&options, python)),
         Some(Command::Jobs(options)) => jobs::run(&options),
-        Some(Command::Snapshot(command)) => snapshot::run(&command, python, compat),
+        Some(Command::Snapshot(command)) => snapshot::run(&command, python),
         #[cfg(feature = "etcd")]
         Some(Command::Etcd(command)) => etcd::run(&command),
-        Some(Command::Key(command)) => key::run(&command, compat),
+        Some(Command::Key(command)) => key::run(&command),
         Some(Command::Object(options)) => object::run(&options, python),
         Some(Command::Bench(options)) => bench::run(&options, &own_program()?),
         Some(Command::Logger(options)) => logger::run(&options),

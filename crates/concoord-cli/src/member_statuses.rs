@@ -6,7 +6,6 @@ use std::time::Duration;
 use concoord::{Attempts, Bootstrap, Client, Error, Options, Status, status_of};
 use concoord_protocol::host::ELECTING;
 use concoord_protocol::message::{Answer, Request};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, Role, View};
 
 use crate::exit::{Exit, Failure};
@@ -79,7 +78,6 @@ fn correct_reasons_of_isolated_members(answers: &mut [Answered<'_>]) {
         return;
     }
     for status in answers.iter_mut().filter_map(|(.., answer)| answer.as_mut().ok()) {
-        // Releases 2.3 and 2.4 word the lack of a quorum differently, but both have these words.
         if status.reason.contains("calls continue when") || status.reason.starts_with(ELECTING) {
             status.reason = if status.awaits_upgrade() {
                 format!("{}; {ISOLATED}", Status::AWAITS_UPGRADE)
@@ -91,7 +89,7 @@ fn correct_reasons_of_isolated_members(answers: &mut [Answered<'_>]) {
 }
 
 /// Asks a member for the classes that are not built in. It opens no session, so that looking at a
-/// cluster writes nothing. Returns `None` if no member is ready that knows the request.
+/// cluster writes nothing. Returns `None` if no member is ready.
 fn class_names(boot: &str, answers: &[Answered<'_>], timeout: Duration) -> Option<Vec<String>> {
     let mut connection = ReplicaConnection::open(&able_member(boot, answers)?, timeout).ok()?;
     connection.send(&Request::ClassNames).ok()?;
@@ -102,10 +100,10 @@ fn class_names(boot: &str, answers: &[Answered<'_>], timeout: Duration) -> Optio
     }
 }
 
-/// Returns the bootstrap of a ready member that knows the requests of version 2.
+/// Returns the bootstrap of the ready member that has applied the most.
 pub(crate) fn able_member(boot: &str, answers: &[Answered<'_>]) -> Option<String> {
     let statuses = answers.iter().filter_map(|(_, _, answer)| answer.as_ref().ok());
-    let able = statuses.filter(|it| it.serves_calls() && it.replica.versions.max >= Version::V2);
+    let able = statuses.filter(|it| it.serves_calls());
     Some(with_address(boot, &able.max_by_key(|status| status.applied)?.replica.address))
 }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 use concoord::{Bootstrap, transport};
 use concoord_protocol::limits::FRAME_BYTES_MAX;
 use concoord_protocol::message::{ClientHello, Hello, Welcome, read_message};
-use concoord_protocol::version::Version;
 use concoord_server::net::connection::{Connection, ReadError, Reader};
 use concoord_server::net::dialer::greet;
 use serde::Serialize;
@@ -25,8 +24,6 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct ReplicaConnection {
     /// The class of the cluster's default object.
     pub(crate) class: String,
-    /// The protocol version of this connection.
-    pub(crate) version: Version,
     connection: Rc<Connection>,
     reader: Reader,
     runtime: LocalRuntime,
@@ -48,8 +45,8 @@ impl ReplicaConnection {
                 greet(stream, channel, &Hello::Client(ClientHello::default())).await
             }));
             let reason = match greeted {
-                Ok((connection, reader, Welcome::Client { class, version, .. })) => {
-                    return Ok(Self { class, version, connection, reader, runtime });
+                Ok((connection, reader, Welcome::Client { class, .. })) => {
+                    return Ok(Self { class, connection, reader, runtime });
                 }
                 Ok((.., Welcome::NotYet(reason) | Welcome::Refused(reason))) => {
                     // There is a replica, so the network is not the problem.

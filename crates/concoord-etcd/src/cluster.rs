@@ -11,7 +11,6 @@ use concoord::{Arguments, Bootstrap, ObjectName, Options, Status, Value};
 use concoord_core::builtin::keyspace::CLASS;
 use concoord_protocol::call::Origin;
 use concoord_protocol::quota::{QuotaStatus, Refusing};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, ReplicaId};
 use concoord_server::LocalReplica;
 use tokio::sync::{SetOnce, watch};
@@ -170,10 +169,6 @@ impl Cluster {
         let (status, _) = self.replica.status().await?;
         if !status.ready {
             return Err(Problem::Unavailable(status.reason));
-        }
-        if status.view.is_some_and(|view| view.version < Version::V2) {
-            let advice = "all members must run ConCoord 2.1 or later: see `concoord members`";
-            return Err(Problem::Unavailable(advice.into()));
         }
         self.connect("front end").await?.call("info", &Arguments::default()).await?;
         self.caught_up.set(Some(status.replica.id));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Guard, Interface, Method, ObjectName, Value, WarnedResult};
 use concoord_json::convert_durations;
-use concoord_os::{Compat, parse_seconds};
+use concoord_os::parse_seconds;
 use concoord_protocol::builtin::{self, Declaration, SessionRule};
 use concoord_protocol::interface::is_callable;
 use concoord_protocol::json_mark::JsonMark;
@@ -46,8 +46,7 @@ impl HttpCall {
     ) -> Result<Self, Problem> {
         let interface = classes.find(class)?;
         check_public(method)?;
-        let read =
-            body.is_none().then(|| read_only(interface, method, classes.compat)).transpose()?;
+        let read = body.is_none().then(|| read_only(interface, method)).transpose()?;
         let mut query = CallQuery::parse(head, read)?;
         let (text, memory) = body.unzip();
         if text.is_some() && query.args.is_some() {
@@ -73,12 +72,10 @@ impl HttpCall {
             }
             arguments.keyword.extend(read.map(|read| (name.clone(), guess(read, name, texts))));
         }
-        if classes.compat != Compat::V2_0 {
-            convert_durations((&interface.class, method), &mut arguments, parse_seconds)
-                .map_err(|it| ProblemKind::BadRequest.with(it))?;
-        }
-        // An edit has no annotations to which the worker could convert its arguments.
-        if classes.converts_json(interface) && method != Operation::Edit.method() {
+        convert_durations((&interface.class, method), &mut arguments, parse_seconds)
+            .map_err(|it| ProblemKind::BadRequest.with(it))?;
+        // Built-in classes and edits have no annotations to which the worker could convert arguments.
+        if builtin::interface(&interface.class).is_none() && method != Operation::Edit.method() {
             JsonMark { is_plain: form == ResultForm::Plain, texts }.add_to(&mut arguments);
         }
         let object = ObjectName { class: interface.class.clone(), name: name.unwrap_or_default() };
@@ -158,15 +155,11 @@ fn check_public(method: &str) -> Result<(), Problem> {
 }
 
 /// Returns the method that a `GET` names.
-fn read_only<'a>(
-    interface: &'a Interface,
-    name: &str,
-    compat: Compat,
-) -> Result<&'a Method, Problem> {
+fn read_only<'a>(interface: &'a Interface, name: &str) -> Result<&'a Method, Problem> {
     let class = interface.class_name();
     match interface.method(name) {
         Some(method) if method.read_only => Ok(method),
-        None if name != Operation::Create.method() && compat != Compat::V2_0 => {
+        None if name != Operation::Create.method() => {
             Err(ProblemKind::NotFound.with(format!("{class} has no public method {name:?}")))
         }
         _ => {

@@ -1,7 +1,5 @@
 //! The methods and paths of the API.
 
-use concoord_os::Compat;
-
 use crate::ReplicaFault;
 use crate::problem::{Problem, ProblemKind};
 
@@ -48,11 +46,11 @@ pub(crate) enum JsonEndpoint<'a> {
 
 impl<'a> Endpoint<'a> {
     /// Finds the endpoint for the parts of a path after `/v1/`.
-    pub(crate) fn find(method: &str, path: &[&'a str], compat: Compat) -> Result<Self, Problem> {
+    pub(crate) fn find(method: &str, path: &[&'a str]) -> Result<Self, Problem> {
         Self::of(method, path).ok_or_else(|| {
             let methods = ["GET", "HEAD", "POST", "PUT", "DELETE"].into_iter();
             let allowed: Vec<_> = methods.filter(|it| Self::of(it, path).is_some()).collect();
-            if allowed.is_empty() || compat == Compat::V2_0 {
+            if allowed.is_empty() {
                 return ProblemKind::NotFound.with("/v1/openapi.json lists all requests");
             }
             let allowed = allowed.join(", ");

@@ -6,37 +6,29 @@ use concoord::{Arguments, Error, Interface, Refusal};
 use concoord_protocol::builtin;
 use concoord_protocol::classes::ClassList;
 use concoord_protocol::operation::Operation;
-use concoord_protocol::version::Version;
 use serde_json::{Value as Json, json};
 
 use crate::problem::Problem;
 use crate::tokens::TokenClient;
 
-/// Lists the classes. They have no counts in a cluster of version 1, or for a token that may not
-/// read all objects.
+/// Lists the classes. They have no counts for a token that may not read all objects.
 pub(crate) async fn classes(token_client: &TokenClient) -> Result<Json, Problem> {
     let classes = token_client.classes().await?;
-    let mut counted = ClassList::default();
-    if classes.version >= Version::V2 {
-        match token_client.client.call(Operation::ListClasses.method(), &Arguments::default()).await
-        {
-            Err(Error::Refusal(Refusal::Denied(_))) => {}
-            list => counted = ClassList::from_value(&list?).unwrap_or_default(),
-        }
-    }
-    // Both need the worker.
-    let schemas = if counted.classes.is_empty() {
-        Json::Null
-    } else {
-        token_client.schemas(&classes).await?
+    let method = Operation::ListClasses.method();
+    let counted = match token_client.client.call(method, &Arguments::default()).await {
+        Err(Error::Refusal(Refusal::Denied(_))) => ClassList::default(),
+        list => ClassList::from_value(&list?).unwrap_or_default(),
     };
+    // Both need the worker.
+    let schemas =
+        if counted.classes.is_empty() { Json::Null } else { token_client.schemas().await? };
     let described = classes.all().map(|interface| {
         let summary = counted.classes.iter().find(|summary| summary.name == interface.class);
         let indexes = schemas.get("indexes").and_then(|all| all.get(&interface.class));
         json!({
             "class": interface.class,
             "short_name": classes.name_of(interface),
-            "interface_hash": hash(interface, indexes, classes.version),
+            "interface_hash": hash(interface, indexes),
             "built_in": builtin::interface(&interface.class).is_some(),
             "objects": summary.map(|summary| summary.objects),
         })
@@ -44,17 +36,14 @@ pub(crate) async fn classes(token_client: &TokenClient) -> Result<Json, Problem>
     Ok(described.collect())
 }
 
-/// Returns a text that changes with the methods and indexes of a class. Schemas also depend on the version.
-fn hash(interface: &Interface, indexes: Option<&Json>, version: Version) -> String {
+/// Returns a text that changes with the methods and indexes of a class.
+fn hash(interface: &Interface, indexes: Option<&Json>) -> String {
     let mut hasher = DefaultHasher::new();
-    format!("{interface:?} {indexes:?} {version:?}").hash(&mut hasher);
+    format!("{interface:?} {indexes:?}").hash(&mut hasher);
     format!("{:016x}", hasher.finish())
 }
 
-/// Returns what `concoord quota --json` prints; null while the cluster has no quotas.
+/// Returns what `concoord quota --json` prints; null while the cluster is still measuring its data.
 pub(crate) async fn quotas(token_client: &TokenClient) -> Result<Json, Problem> {
-    if token_client.classes().await?.version < Version::V2 {
-        return Ok(Json::Null);
-    }
     Ok(token_client.client.quotas().await?.as_ref().map(concoord_json::quotas_to_json).into())
 }

@@ -49,7 +49,6 @@ use concoord_auth::Token;
 use concoord_protocol::address::Address;
 
 pub use concoord_auth::pem_files::CertificateError;
-pub use concoord_os::Compat;
 
 pub use self::connections::{Certificate, serve, serve_owner, serve_stream};
 pub use self::owner::Owner;
@@ -70,8 +69,6 @@ pub struct GatewayConfig {
     pub timeout: Duration,
     /// How long a connection may wait for its next request, once it has shown a valid token.
     pub idle_timeout: Duration,
-    /// The release whose behaviour the gateway has.
-    pub compat: Compat,
     /// Only for `concoord dev`.
     pub faults: Option<FaultInjection>,
 }

@@ -3,8 +3,6 @@
 use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Error, ObjectName, Value, WarnedResult};
-use concoord_auth::{Identity, Right};
-use concoord_os::Compat;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::search::{PAGE_NAMES_MAX, Search};
 use concoord_protocol::state_part::StatePart;
@@ -22,12 +20,6 @@ pub(crate) async fn list(
     token_client: &TokenClient,
     timeout: Duration,
 ) -> Result<Json, Problem> {
-    // Release 2.0 refuses a token that would get only a part of the list.
-    if token_client.compat == Compat::V2_0
-        && let Ok(identity) = token_client.token.claim().parse::<Identity>()
-    {
-        identity.check_all(Right::Read).map_err(|it| ProblemKind::MissingRight.with(it))?;
-    }
     let names = ["class", "prefix", "after", "limit", "after_class", "after_name"];
     let [class, prefix, after, limit, after_class, after_name] = parameters(head, names)?;
     check_names([&prefix, &after, &after_name])?;

@@ -1,7 +1,7 @@
 //! The OpenAPI 3.1 document. `openapi.json` has the fixed part; each method of a class adds a path.
 //!
-//! The worker provides the schemas of hosted classes. The schemas of other classes, and all schemas
-//! in a cluster of version 1, come from the texts of the annotations.
+//! The worker provides the schemas of hosted classes. The schemas of other classes come from the
+//! texts of the annotations.
 
 use concoord::{Interface, Method, Parameter, ParameterKind};
 use concoord_protocol::builtin::{self, Role, SessionRule};
@@ -14,7 +14,7 @@ use serde_json::{Map, Value as Json, json};
 use crate::problem::Problem;
 use crate::query::{flag, name_in_query};
 use crate::request::parameters_and;
-use crate::tokens::{Classes, TokenClient};
+use crate::tokens::TokenClient;
 
 /// Maximum depth of an annotation that is translated. Deeper parts allow any value.
 const DEPTH_MAX: usize = 8;
@@ -34,7 +34,7 @@ pub(crate) async fn document(head: &Parts, token_client: &TokenClient) -> Result
     let [own] = parameters_and(head, ["own"], &[], |_, _| true)?;
     let is_only_own = flag("own", own.as_deref())?;
     let classes = token_client.classes().await?;
-    let hosted = token_client.schemas(&classes).await?;
+    let hosted = token_client.schemas().await?;
     let mut document: Json = include_str!("openapi.json").parse().expect("the file is JSON");
     document["info"]["version"] = env!("CARGO_PKG_VERSION").into();
     for (name, schema) in hosted["components"].as_object().into_iter().flatten() {
@@ -58,7 +58,7 @@ pub(crate) async fn document(head: &Parts, token_client: &TokenClient) -> Result
             "x-built-in": builtin::interface(&interface.class).is_some(),
             "x-indexes": indexes,
         }));
-        if is_hosted(interface, &hosted, &classes) {
+        if is_hosted(interface, &hosted) {
             for (kind, general) in &searches_of_class {
                 document["paths"][format!("/v1/{kind}/{class}")]["get"] =
                     search_of_class(general.clone(), class);
@@ -151,14 +151,9 @@ fn read(mut post: Json, schemas: &Schemas) -> Json {
     post
 }
 
-/// Whether a class is a hosted one. Only the `schemas` tell those from embedded classes, so without
-/// schemas, each class counts that is not built in.
-fn is_hosted(interface: &Interface, schemas: &Json, classes: &Classes) -> bool {
-    if classes.has_json_types() {
-        schemas.get("classes").and_then(|it| it.get(&interface.class)).is_some()
-    } else {
-        builtin::interface(&interface.class).is_none()
-    }
+/// Whether a class is a hosted one. Only the `schemas` tell those from embedded classes.
+fn is_hosted(interface: &Interface, schemas: &Json) -> bool {
+    schemas.get("classes").and_then(|it| it.get(&interface.class)).is_some()
 }
 
 /// Removes a path from the fixed part, and returns its `GET` as a template.

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use concoord::tokio::status_of;
-use concoord::{Arguments, CallOptions, Error, Interface, ObjectName, Refusal, Status, Value};
+use concoord::{Arguments, CallOptions, Error, Interface, ObjectName, Status, Value};
 use concoord_json::{FailedTimer, activity_to_json, to_json};
 use concoord_protocol::builtin;
 use concoord_protocol::operation::Operation;
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, Role};
 use serde_json::{Value as Json, json};
 use tokio::task::spawn_local;
@@ -93,18 +92,11 @@ pub(crate) async fn held_hosted(
 ) -> Result<Json, Problem> {
     let after = vec![Value::Str(class.unwrap_or_default()), Value::Str(name.unwrap_or_default())];
     let method = Operation::ListHeldHosted.method();
-    match read(token_client, ObjectName::default(), method, after).await {
-        // Release 2.0 lacks the operation.
-        Err(Error::Refusal(Refusal::NoSuchMethod { .. })) => Ok(json!([])),
-        page => Ok(to_json(&page?)),
-    }
+    Ok(to_json(&read(token_client, ObjectName::default(), method, after).await?))
 }
 
 /// Returns what `concoord top --json` prints.
 pub(crate) async fn worker(TokenClient { client, .. }: &TokenClient) -> Result<Json, Problem> {
-    if client.status().await?.view.is_none_or(|view| view.version < Version::V3) {
-        return Err(ProblemKind::NotFound.with("this needs release 2.2 on all replicas"));
-    }
     Ok(activity_to_json(&client.activity().await?))
 }
 

@@ -33,7 +33,7 @@ pub(crate) struct Gateway {
 
 impl Gateway {
     pub(crate) fn new(config: GatewayConfig, owner: Option<Owner>) -> Self {
-        let tokens = Tokens::new(config.bootstrap.clone(), config.compat, owner);
+        let tokens = Tokens::new(config.bootstrap.clone(), owner);
         Self { config, tokens, sessions: HttpSessions::default() }
     }
 
@@ -99,7 +99,7 @@ impl Gateway {
         let path: Vec<Cow<'_, str>> =
             path.map(|part| percent_decode_str(part).decode_utf8_lossy()).collect();
         let path: Vec<&str> = path.iter().map(AsRef::as_ref).collect();
-        let endpoint = Endpoint::find(head.method.as_str(), &path, self.config.compat)?;
+        let endpoint = Endpoint::find(head.method.as_str(), &path)?;
         let (integers, timeout) = (integers(head)?, self.config.timeout);
         let json = match endpoint {
             Endpoint::Call(class, method) => {

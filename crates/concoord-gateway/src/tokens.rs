@@ -11,12 +11,9 @@ use concoord::history::OtherReplicas;
 use concoord::tokio::Client;
 use concoord::{Arguments, Bootstrap, Interface, Options, SessionState, Value};
 use concoord_auth::{Identity, Right, TOKEN_BYTES_MAX, Token};
-use concoord_os::Compat;
-use concoord_protocol::builtin;
 use concoord_protocol::call::Origin;
 use concoord_protocol::classes::{Interfaces, Prefer};
 use concoord_protocol::operation::Operation;
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, View};
 use hyper::http::request::Parts;
 use serde_json::Value as Json;
@@ -59,7 +56,6 @@ pub(crate) struct Tokens {
     accepted: RefCell<HashMap<Vec<u8>, Rc<TokenClient>>>,
     checks: Semaphore,
     cluster: KnownCluster,
-    compat: Compat,
 }
 
 /// The client for a token that the replicas have accepted.
@@ -71,7 +67,6 @@ pub(crate) struct TokenClient {
     /// For the history. Only one request at a time has a thread for them.
     pub(crate) other_replicas: Arc<Mutex<OtherReplicas>>,
     pub(crate) budget: Budget,
-    pub(crate) compat: Compat,
     cluster: ClusterId,
     used_at: Cell<Instant>,
     /// When [`TokenClient::is_cluster_replaced`] has last looked.
@@ -83,13 +78,10 @@ pub(crate) struct TokenClient {
 #[derive(Clone)]
 pub(crate) struct Classes {
     interfaces: Rc<Interfaces>,
-    /// The cluster version is at least this one.
-    pub(crate) version: Version,
-    pub(crate) compat: Compat,
 }
 
 impl Tokens {
-    pub(crate) fn new(bootstrap: Bootstrap, compat: Compat, owner: Option<Owner>) -> Self {
+    pub(crate) fn new(bootstrap: Bootstrap, owner: Option<Owner>) -> Self {
         let checks = Semaphore::new(CHECKS_MAX);
         Self {
             bootstrap,
@@ -97,7 +89,6 @@ impl Tokens {
             accepted: RefCell::default(),
             checks,
             cluster: KnownCluster::default(),
-            compat,
         }
     }
 
@@ -158,7 +149,6 @@ impl Tokens {
             bootstrap,
             client,
             budget: Budget::new(),
-            compat: self.compat,
             cluster,
             used_at: Instant::now().into(),
             checked_at: Instant::now().into(),
@@ -231,23 +221,15 @@ impl TokenClient {
         if classes.find(name).is_ok() { Ok(classes) } else { self.read_classes().await }
     }
 
-    /// Returns the result of [`Operation::GetSchemas`]; null if calls are not converted to them.
-    pub(crate) async fn schemas(&self, classes: &Classes) -> Result<Json, Problem> {
-        if !classes.has_json_types() {
-            return Ok(Json::Null);
-        }
+    /// Returns the result of [`Operation::GetSchemas`].
+    pub(crate) async fn schemas(&self) -> Result<Json, Problem> {
         let text = self.client.call(Operation::GetSchemas.method(), &Arguments::default()).await;
         let Value::Str(text) = text.map_err(unavailable)? else { return Ok(Json::Null) };
         text.parse().map_err(|_| ProblemKind::Unavailable.with("the schemas can't be decoded"))
     }
 
     async fn read_classes(&self) -> Result<Classes, Problem> {
-        let mut classes = Classes { compat: self.compat, ..Classes::read(&self.client).await? };
-        classes.version = self.hosted.borrow().as_ref().map_or(Version::V1, |(_, it)| it.version);
-        if classes.version < Version::V2 {
-            let view = self.client.status().await.map_err(unavailable)?.view;
-            classes.version = view.map_or(Version::V1, |view| view.version);
-        }
+        let classes = Classes::read(&self.client).await?;
         self.hosted.replace(Some((Instant::now(), classes.clone())));
         Ok(classes)
     }
@@ -262,21 +244,12 @@ impl Classes {
             .map_err(unavailable)?;
         let interfaces = Interfaces::from_value(&value)
             .ok_or_else(|| ProblemKind::Unavailable.with("the interfaces can't be decoded"))?;
-        Ok(Self { interfaces: interfaces.into(), version: Version::V1, compat: Compat::default() })
+        Ok(Self { interfaces: interfaces.into() })
     }
 
     /// Returns all classes, the hosted ones first.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Interface> {
         self.interfaces.all()
-    }
-
-    /// Whether calls of this class get the [mark for JSON](concoord_protocol::json_mark).
-    pub(crate) fn converts_json(&self, interface: &Interface) -> bool {
-        self.has_json_types() && builtin::interface(&interface.class).is_none()
-    }
-
-    pub(crate) fn has_json_types(&self) -> bool {
-        self.version >= Version::V2 && self.compat != Compat::V2_0
     }
 
     /// Finds a class by a present or former name, with or without the module.

@@ -41,7 +41,6 @@ use std::io;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-mod compat;
 mod destination;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;
@@ -54,7 +53,6 @@ mod spool;
 mod user_durations;
 mod user_text;
 
-pub use self::compat::Compat;
 pub use self::destination::{Destination, folder_of};
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 use self::linux as system;

@@ -30,7 +30,6 @@ use concoord_convert::interface::{self, InterfaceTuple};
 use concoord_convert::value::{Receiver, encode_arguments, to_python};
 use concoord_core::builtin::map;
 use concoord_driver::check_client_is_allowed;
-use concoord_os::Compat;
 use concoord_protocol::builtin::{self, Declaration};
 use concoord_protocol::classes::Interfaces;
 use concoord_protocol::code::Code;
@@ -46,7 +45,6 @@ use self::durations::{in_seconds, warn_of_misplaced_timeout};
 use self::exceptions::to_exception;
 use self::gather::Gather;
 use self::sent_calls::SentCalls;
-use crate::compat;
 
 /// A call's method, arguments and keyword arguments.
 type CallTuple<'py> = (Bound<'py, PyString>, Bound<'py, PyTuple>, Option<Bound<'py, PyDict>>);
@@ -617,11 +615,7 @@ impl Client {
         let given = self.with_listed_defaults(method, Arguments { args, kwargs })?;
         let Arguments { args, kwargs } = given;
         let name = |index| self.argument_name(method, index);
-        // A built-in object converts no argument, and would store the mark.
-        let keeps_classes = !self.is_built_in() && compat::from_env()? <= Compat::V2_2;
-        let receiver =
-            if keeps_classes { Receiver::ClusterKeepingClasses } else { Receiver::Cluster };
-        encode_arguments(&args, kwargs.as_ref(), receiver, name)
+        encode_arguments(&args, kwargs.as_ref(), Receiver::Cluster, name)
     }
 
     /// For a call of a `Map`, adds to each key which of its fields have their default values. The

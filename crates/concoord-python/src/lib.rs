@@ -12,7 +12,6 @@
 
 mod cli;
 mod client;
-mod compat;
 mod format1;
 
 use pyo3::prelude::*;
@@ -44,8 +43,6 @@ mod _concoord {
     use super::client::sent_calls::SentCalls;
     #[pymodule_export]
     use super::client::unsent_calls::UnsentCalls;
-    #[pymodule_export]
-    use super::compat::compat_release;
     #[pymodule_export]
     use super::format1::convert_old_object;
 

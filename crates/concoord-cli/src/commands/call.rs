@@ -6,11 +6,10 @@ use concoord::{CallOptions, Client, Error, Guard, Options as ClientOptions};
 use concoord_json::{
     AsJson, AsPlainJson, arguments, convert_durations, exception_to_json, to_json,
 };
-use concoord_os::{Compat, parse_seconds};
+use concoord_os::parse_seconds;
 use concoord_protocol::builtin;
 use concoord_protocol::json_mark::JsonMark;
 use concoord_protocol::operation::Operation;
-use concoord_protocol::version::Version;
 use serde_json::json;
 
 use crate::cluster_calls::note_warnings;
@@ -56,7 +55,7 @@ pub(crate) struct Options {
     timeout: Duration,
 }
 
-pub(crate) fn run(options: &Options, compat: Compat) -> Result<(), Failure> {
+pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     options.integers.apply();
     let mut arguments = arguments(&options.arguments).map_err(Failure::usage)?;
     let connect = |class| {
@@ -70,15 +69,13 @@ pub(crate) fn run(options: &Options, compat: Compat) -> Result<(), Failure> {
     let is_operation = Operation::of(&options.method).is_some_and(|it| it != Operation::Create);
     let is_built_in = class.as_ref().is_some_and(|class| builtin::interface(class).is_some());
     let client = connect(class.clone())?;
-    if compat != Compat::V2_0 {
-        let status = (!is_operation && !is_built_in).then(|| client.status()).transpose()?;
-        let default_class = status.as_ref().map_or("", |it| &it.class);
-        let class = class.as_deref().filter(|it| !it.is_empty()).unwrap_or(default_class);
-        convert_durations((class, &options.method), &mut arguments, parse_seconds)
-            .map_err(Failure::usage)?;
-        if status.and_then(|it| it.view).is_some_and(|it| it.version >= Version::V2) {
-            JsonMark { is_plain: options.plain, texts: Vec::new() }.add_to(&mut arguments);
-        }
+    let status = (!is_operation && !is_built_in).then(|| client.status()).transpose()?;
+    let default_class = status.as_ref().map_or("", |it| &it.class);
+    let class = class.as_deref().filter(|it| !it.is_empty()).unwrap_or(default_class);
+    convert_durations((class, &options.method), &mut arguments, parse_seconds)
+        .map_err(Failure::usage)?;
+    if !is_operation && !is_built_in {
+        JsonMark { is_plain: options.plain, texts: Vec::new() }.add_to(&mut arguments);
     }
     let mut how = CallOptions { guard: options.guard.clone(), ..CallOptions::default() };
     if let Some(Guard { object, .. }) = &mut how.guard {

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use concoord::{Client, Options as ClientOptions};
-use concoord_protocol::builtin;
 use concoord_protocol::classes::{ClassKind, ClassList, ClassSummary};
 use concoord_protocol::code::Code;
 use concoord_protocol::fingerprint::{RULE, UNRECORDED};
@@ -39,7 +38,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let timeout = options.timeout;
     let client_options = ClientOptions { timeout, ..ClientOptions::default() };
     let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
-    let list = cluster_classes::list(&client, true)?.map_or_else(|| count(&client), Ok)?;
+    let list = cluster_classes::list(&client, true)?;
     let code = match cluster_classes::code(&client) {
         // A token may list the classes, but not read their code.
         Err(Failure { exit: Exit::Refused, message }) if options.write.is_none() => {
@@ -55,21 +54,6 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     }
     say_result(options.json, &to_json(&list, code.as_ref()), &to_text(&list, code.as_ref()));
     Ok(())
-}
-
-/// Makes the list for a cluster of version 1, from the names of all its objects.
-fn count(client: &Client) -> Result<ClassList, Failure> {
-    let objects = client.objects("", "", None).collect::<Result<Vec<_>, _>>()?;
-    let interfaces = cluster_classes::interfaces(client)?;
-    let classes = interfaces.all().map(|interface| ClassSummary {
-        name: interface.class.clone(),
-        kind: builtin::interface(&interface.class)
-            .map_or(ClassKind::Hosted, |_| ClassKind::BuiltIn),
-        objects: objects.iter().filter(|it| it.class == interface.class).count() as u64,
-        former_names: Vec::new(),
-    });
-    let default_class = client.status()?.class;
-    Ok(ClassList { classes: classes.collect(), default_class, registered: Vec::new() })
 }
 
 const fn kind_name(kind: ClassKind) -> &'static str {

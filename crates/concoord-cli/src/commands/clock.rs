@@ -11,10 +11,9 @@ use concoord::{Client, ObjectName, Options as ClientOptions};
 use concoord_protocol::address::Address;
 use concoord_protocol::host::{HostFault, HostReport, Rounded};
 use concoord_protocol::operation::Operation;
-use concoord_protocol::version::Version;
 use serde_json::json;
 
-use crate::cluster_calls::{call, require_version};
+use crate::cluster_calls::call;
 use crate::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
 use crate::member_statuses::first;
 use crate::options::cluster::ClusterOptions;
@@ -61,10 +60,6 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 fn show(options: &Options) -> Result<(), Failure> {
     let boot = options.cluster.bootstrap();
     let view = first(&boot, options.timeout)?.view.unwrap_or_default();
-    if view.version < Version::V4 {
-        let text = "the replicas compare their clocks only once all run this release";
-        return Err(Failure::new(Exit::Refused, text));
-    }
     let members = view.members.iter().map(|(member, _)| member);
     let hosts = host_status::ask(&boot, members, options.timeout);
     let latest = hosts.iter().map(|(_, report)| report).filter(|it| it.agreed_ms.is_some());
@@ -123,7 +118,6 @@ fn reset(options: &Options) -> Result<(), Failure> {
     let boot = options.cluster.bootstrap();
     let timeout = options.timeout;
     let client = Client::connect(&boot, ClientOptions { timeout, ..ClientOptions::default() })?;
-    require_version(&client, Version::V4)?;
     let member = client.status()?.replica;
     let (_, report) =
         host_status::ask(&boot, [&member].into_iter(), timeout).pop().ok_or_else(no_time)?;

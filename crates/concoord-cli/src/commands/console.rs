@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use concoord_gateway::{Compat, GatewayConfig, Owner};
+use concoord_gateway::{GatewayConfig, Owner};
 use concoord_server::observe::logging;
 
 use crate::commands::gateway;
@@ -27,7 +27,7 @@ pub(crate) struct Options {
     port: Option<u16>,
 }
 
-pub(crate) fn run(options: &Options, compat: Compat) -> Result<(), Failure> {
+pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let bootstrap = options.cluster.bootstrap();
     // Report a wrong address or a missing key here, and not in the browser.
     drop(ReplicaConnection::open(&bootstrap, CONNECT_TIMEOUT)?);
@@ -38,7 +38,6 @@ pub(crate) fn run(options: &Options, compat: Compat) -> Result<(), Failure> {
         origins: Vec::new(),
         timeout: CALL_TIMEOUT,
         idle_timeout: gateway::IDLE_TIMEOUT,
-        compat,
         faults: None,
     };
     let _logging = logging::start(false, None, "console").map_err(Failure::usage)?;

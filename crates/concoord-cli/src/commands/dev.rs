@@ -219,7 +219,6 @@ async fn serve(
         origins: origins.into(),
         timeout: if cluster.terminal.is_some() { BREAKPOINT_TIMEOUT } else { CALL_TIMEOUT },
         idle_timeout: gateway::IDLE_TIMEOUT,
-        compat: concoord_os::Compat::from_env().map_err(Failure::usage)?,
         faults: Some(FaultInjection { token, inject }),
     };
     match tokio::join!(

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use concoord_gateway::{AllowedOrigin, Certificate, Compat, GatewayConfig};
+use concoord_gateway::{AllowedOrigin, Certificate, GatewayConfig};
 use concoord_server::observe::logging;
 use tokio::net::TcpListener;
 
@@ -64,7 +64,7 @@ enum Reads {
     Followers,
 }
 
-pub(crate) fn run(options: &Options, compat: Compat) -> Result<(), Failure> {
+pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let files = options.tls_cert.as_ref().zip(options.tls_key.as_ref());
     let certificate = files.map(|(chain, key)| Certificate::load(chain, key));
     let certificate = certificate.transpose().map_err(Failure::usage)?;
@@ -86,7 +86,6 @@ pub(crate) fn run(options: &Options, compat: Compat) -> Result<(), Failure> {
         origins: options.allow_origin.clone(),
         timeout: options.timeout,
         idle_timeout: options.idle_timeout.unwrap_or(IDLE_TIMEOUT),
-        compat,
         faults: None,
     };
     logging::start(false, None, "gateway").map_err(Failure::usage)?;

@@ -171,21 +171,21 @@ pub(crate) fn pause_all(bootstrap: concoord::Bootstrap) -> Result<Vec<String>, F
     let queues = Queues { client, timeout };
     let names = queues.names()?;
     for name in &names {
-        queues.call(queues.upgraded(name)?, "pause", vec![])?;
+        queues.call(name, "pause", vec![])?;
     }
     Ok(names)
 }
 
 /// Pauses or resumes a queue. It is no error if that changes nothing.
 fn switch(queues: &Queues, queue: &str, method: &str, as_json: bool) -> Result<(), Failure> {
-    let changed = queues.call(queues.upgraded(queue)?, method, vec![])?;
+    let changed = queues.call(queues.existing(queue)?, method, vec![])?;
     let text = format!("{} is {method}d", escape::line(queue));
     say_result(as_json, &json!({ "queue": queue, "changed": changed }), &text);
     Ok(())
 }
 
 fn workers(queues: &Queues, queue: &str, as_json: bool) -> Result<(), Failure> {
-    let workers = queues.call(queues.upgraded(queue)?, "workers", vec![])?;
+    let workers = queues.call(queues.existing(queue)?, "workers", vec![])?;
     say_result(as_json, &workers, &job_text::workers(&workers));
     Ok(())
 }
@@ -292,17 +292,6 @@ impl Queues {
         }
         let message = format!("there is no queue {queue:?}; `concoord jobs` lists the queues");
         Err(Failure::new(Exit::Missing, message))
-    }
-
-    /// Checks also that the cluster does not store the class of release 2.1.
-    fn upgraded<'a>(&self, queue: &'a str) -> Result<&'a str, Failure> {
-        if self.call(self.existing(queue)?, "counts", vec![])?.get("paused").is_some() {
-            return Ok(queue);
-        }
-        let message = format!(
-            "the cluster stores the Jobs of an earlier release: run `concoord upgrade {CLASS}`"
-        );
-        Err(Failure::new(Exit::Refused, message))
     }
 
     /// Returns up to `limit` jobs.

@@ -10,7 +10,7 @@ use concoord_auth::{
     ClusterKey, Credentials, Expiry, Identity, KeyFileError, KeyStore, Pattern, Place, Right,
     Rights, Token, TokenError, read_key, write_token,
 };
-use concoord_os::{Compat, Destination, unpadded};
+use concoord_os::Destination;
 use concoord_protocol::address::Address;
 use concoord_protocol::builtin;
 use concoord_protocol::message::{KeyChange, Request};
@@ -28,7 +28,6 @@ use crate::member_statuses;
 use crate::options::cluster::{
     ClusterOptions, KeyOption, file_of_removed_keys, with_address, with_key,
 };
-use crate::options::parse::file_or_stream;
 use crate::output::{note, say, say_result};
 
 const DAY: Duration = Duration::from_hours(24);
@@ -114,12 +113,12 @@ pub(crate) struct NewToken {
     key: KeyOption,
 }
 
-pub(crate) fn run(command: &Command, compat: Compat) -> Result<(), Failure> {
+pub(crate) fn run(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Show(key) => show(&key.credentials().path()),
         Command::Add(key) => add(&key.credentials().path()),
         Command::List { key, json } => list(&key.credentials().path(), *json),
-        Command::Client(options) => create_token(options, compat),
+        Command::Client(options) => create_token(options),
         Command::Revoke { name, cluster } => revoke(name, cluster),
         Command::Rotate(cluster) => rotate(cluster),
         Command::Remove { id, cluster } => remove(&id.to_lowercase(), cluster),
@@ -172,7 +171,7 @@ fn key_prefix(text: &str) -> Result<String, &'static str> {
     Ok(text.into())
 }
 
-fn create_token(options: &NewToken, compat: Compat) -> Result<(), Failure> {
+fn create_token(options: &NewToken) -> Result<(), Failure> {
     let NewToken {
         name,
         read,
@@ -186,15 +185,6 @@ fn create_token(options: &NewToken, compat: Compat) -> Result<(), Failure> {
         output,
         key,
     } = options;
-    if matches!(expires, Some(Expiry::At(_))) {
-        note("Note: replicas before release 2.2 refuse a token that expires at a time of day.");
-    }
-    if !attributes.is_empty() {
-        note("Note: replicas before release 2.3 refuse a token with --attributes.");
-    }
-    if !edit.is_empty() {
-        note("Note: replicas before release 2.4 refuse a token with --edit.");
-    }
     let mut rights = Rights::default();
     for (right, patterns) in [
         (Right::Read, read),
@@ -223,11 +213,7 @@ fn create_token(options: &NewToken, compat: Compat) -> Result<(), Failure> {
     let keys = KeyStore::load(&key.credentials().path())?;
     let token = Token::sign(keys.ring().primary(), &identity).map_err(Failure::usage)?;
     let is_printed = |path: &Path| matches!(Destination::of(path), Ok(Destination::StandardOutput));
-    match output
-        .as_deref()
-        .map(|path| file_or_stream(path, compat))
-        .filter(|path| !is_printed(path))
-    {
+    match output.as_deref().filter(|path| !is_printed(path)) {
         Some(path) => {
             write_token(path, &token)?;
             note(format!("{}: {identity}", path.display()));
@@ -260,7 +246,7 @@ fn unexpected_meaning(pattern: &str) -> Option<String> {
 
 /// Parses the value of `--expires`. Whole days, such as `90d`, last until the end of a day.
 fn expiry(text: &str, now: Timestamp) -> Result<Expiry, &'static str> {
-    let text = unpadded(text);
+    let text = text.trim();
     let expiry: Result<Expiry, jiff::Error> = match concoord_os::parse_duration(text) {
         Some(valid) if valid.as_nanos() % DAY.as_nanos() > 0 => {
             now.checked_add(valid).map(Expiry::At)

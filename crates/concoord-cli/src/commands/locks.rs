@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use concoord::{
-    Arguments, CallOptions, Client, Error, ObjectName, Options as ClientOptions, Refusal, Value,
-};
+use concoord::{Client, Options as ClientOptions, Value};
 use concoord_json::to_json;
 use concoord_protocol::operation::Operation;
 use serde_json::Value as Json;
 
 use crate::cluster_calls::call_for_all;
-use crate::exit::{EXIT_CODES, Failure, unexpected_answer};
+use crate::exit::{EXIT_CODES, Failure};
 use crate::options::cluster::ClusterOptions;
 use crate::options::parse::seconds;
 use crate::output::{IntegerOptions, say_result, table, text};
@@ -57,19 +55,8 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 
 /// Returns the hosted objects that have holders.
 fn held_hosted(client: &Client, timeout: Duration) -> Result<Vec<Value>, Failure> {
-    let options = CallOptions { object: Some(ObjectName::default()), ..CallOptions::default() };
-    let (method, mut all) = (Operation::ListHeldHosted.method(), Vec::new());
-    loop {
-        let after = ["class", "name"].map(|key| all.last().and_then(|it| field(it, key)).cloned());
-        let arguments =
-            Arguments { positional: after.into_iter().flatten().collect(), keyword: vec![] };
-        match client.call_as(&options, method, &arguments, timeout, &mut || false) {
-            // Release 2.0 lacks the operation.
-            Err(Error::Refusal(Refusal::NoSuchMethod { .. })) => return Ok(all),
-            Ok(Value::List(page)) if page.is_empty() => return Ok(all),
-            Ok(Value::List(page)) => all.extend(page),
-            Ok(_) => return Err(unexpected_answer()),
-            Err(error) => return Err(error.into()),
-        }
-    }
+    let after = |last: Option<&Value>| {
+        ["class", "name"].into_iter().filter_map(|key| field(last?, key).cloned()).collect()
+    };
+    call_for_all(client, Operation::ListHeldHosted.method(), after, timeout)
 }

@@ -5,13 +5,12 @@ use std::time::Duration;
 use concoord::Bootstrap;
 use concoord_protocol::address::Address;
 use concoord_protocol::message::{AdminRequest, MemberSelector, Request};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{ReplicaId, View};
 use serde_json::json;
 
 use crate::admin;
 use crate::commands::status::{leader, recently_removed, role, title, to_json, when_and_why};
-use crate::exit::{EXIT_CODES, Exit, Failure};
+use crate::exit::{EXIT_CODES, Failure};
 use crate::member_statuses::{Answered, first, show_cluster};
 use crate::options::cluster::{ClusterOptions, with_address};
 use crate::options::parse::{LOOK_UP_TIMEOUT, addresses, seconds};
@@ -82,16 +81,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         },
         Some(Action::Remove { member }) => AdminRequest::Remove(find_member(member, &boot)?),
         Some(Action::Promote { member }) => AdminRequest::Promote(find_member(member, &boot)?),
-        Some(Action::Lead { member }) => {
-            // An older replica would just close the connection.
-            if first(&boot, ANSWER_TIMEOUT)?.view.is_some_and(|view| view.version < Version::V3) {
-                return Err(Failure::new(
-                    Exit::Refused,
-                    "all members must run ConCoord 2.2 or later",
-                ));
-            }
-            AdminRequest::Lead(find_member(member, &boot)?)
-        }
+        Some(Action::Lead { member }) => AdminRequest::Lead(find_member(member, &boot)?),
     };
     let done = admin::send(&boot, &Request::Admin(request), options.timeout, |text| {
         note(format!("{text} …"));

@@ -11,18 +11,15 @@ use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOptions, Value};
 use concoord_json::to_json;
-use concoord_os::Compat;
 use concoord_protocol::classes::Prefer;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::state_part::{PathStep, StatePart};
-use concoord_protocol::version::Version;
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
 use crate::backup::source::{AtOption, Source};
-use crate::cluster_calls::note_warnings;
-use crate::cluster_calls::{call, require_version};
-use crate::cluster_classes::{self, dotted, interfaces};
+use crate::cluster_calls::{call, note_warnings};
+use crate::cluster_classes::{dotted, interfaces};
 use crate::commands::export::saved::Saved;
 use crate::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
 use crate::options::cluster::ClusterOptions;
@@ -135,7 +132,7 @@ impl Object {
     }
 }
 
-pub(crate) fn run(options: &Options, python: Option<&Path>, compat: Compat) -> Result<(), Failure> {
+pub(crate) fn run(options: &Options, python: Option<&Path>) -> Result<(), Failure> {
     options.integers.apply();
     if let Some(Action::Show(shown @ Show { backup: Some(backup), .. })) = &options.action {
         return show_saved(options, shown, backup);
@@ -146,8 +143,8 @@ pub(crate) fn run(options: &Options, python: Option<&Path>, compat: Compat) -> R
         ClientOptions { timeout, ..ClientOptions::default() },
     )?;
     match &options.action {
-        None => list(&client, options, &Selection::default(), compat),
-        Some(Action::List(selection)) => list(&client, options, selection, compat),
+        None => list(&client, options, &Selection::default()),
+        Some(Action::List(selection)) => list(&client, options, selection),
         Some(Action::Events(events)) => events::run(&client, events, options.json),
         Some(Action::Find(find)) => find::run(&client, find, options.json),
         Some(Action::Exists(object)) => exists(&client, options, &object.name(&client)?),
@@ -156,7 +153,7 @@ pub(crate) fn run(options: &Options, python: Option<&Path>, compat: Compat) -> R
         Some(Action::History(history)) => history::run(&client, history, options.json),
         Some(Action::Edit(edit)) => edit::run(&client, edit, timeout, options.json),
         Some(Action::Remove { object, erase }) => {
-            remove(&client, options, &object.name(&client)?, *erase, compat)
+            remove(&client, options, &object.name(&client)?, *erase)
         }
         Some(Action::Restore(restore)) => {
             let target = restore::Target {
@@ -170,27 +167,11 @@ pub(crate) fn run(options: &Options, python: Option<&Path>, compat: Compat) -> R
     }
 }
 
-fn list(
-    client: &Client,
-    options: &Options,
-    selection: &Selection,
-    compat: Compat,
-) -> Result<(), Failure> {
-    if compat == Compat::V2_0 {
-        // Release 2.0 refuses a token that would get only a part of the list, as this call does.
-        cluster_classes::list(client, true)?;
-    }
+fn list(client: &Client, options: &Options, selection: &Selection) -> Result<(), Failure> {
     let mut rows = vec![vec!["CLASS".to_owned(), "NAME".to_owned()]];
     let class = match selection.class.as_deref() {
         None | Some("") => String::new(),
-        Some(name) => match interfaces(client)?.find(name, Prefer::BuiltIn) {
-            // For release 2.0, an ambiguous short name is unknown, too.
-            Err(_) if compat == Compat::V2_0 => {
-                say_result(options.json, &json!([]), &table(&rows));
-                return Ok(());
-            }
-            found => found?.class.clone(),
-        },
+        Some(name) => interfaces(client)?.find(name, Prefer::BuiltIn)?.class.clone(),
     };
     let prefix = selection.prefix.as_deref().unwrap_or_default();
     let found = client.objects(&class, prefix, selection.after.as_deref());
@@ -279,19 +260,8 @@ fn remove(
     options: &Options,
     object: &ObjectName,
     erases: bool,
-    compat: Compat,
 ) -> Result<(), Failure> {
-    if compat == Compat::V2_0
-        && object.name.is_empty()
-        && (object.class.is_empty() || object.class == client.status()?.class)
-    {
-        let words = "the object that the cluster was started with can't be removed";
-        return Err(Failure::new(Exit::Raised, format!("{words} with {}=2.0", Compat::VARIABLE)));
-    }
     let name = escape::line(&object.to_string());
-    if erases {
-        require_version(client, Version::V3)?;
-    }
     let operation = if erases { Operation::Erase } else { Operation::Remove };
     let call_options = CallOptions { object: Some(object.clone()), ..CallOptions::default() };
     let reply = client.call_warned(

@@ -7,9 +7,7 @@ use concoord_protocol::events::{EventUsage, KEEP_KEYWORD, LIMIT_KEYWORD};
 use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::{ChosenQuotas, Quota, QuotaStatus, Refusing, Size};
-use concoord_protocol::version::Version;
 
-use crate::cluster_calls::require_version;
 use crate::exit::{EXIT_CODES, Exit, Failure};
 use crate::options::cluster::{ClusterOptions, with_address};
 use crate::options::parse::{quota, seconds};
@@ -48,12 +46,6 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let (boot, timeout) = (options.cluster.bootstrap(), options.timeout);
     let client = Client::connect(&boot, ClientOptions { timeout, ..ClientOptions::default() })?;
-    let replica = client.status()?;
-    if replica.view.is_none_or(|view| view.version < Version::V2) {
-        let text =
-            "the cluster has no quotas until all its replicas run release 2.1 or a later one";
-        return Err(Failure::new(Exit::Refused, text));
-    }
     let chosen = ChosenQuotas { stored: options.quota, memory: options.memory_quota };
     warn_of_tiny_quotas(chosen);
     warn_if_tiny("--events", options.events, "readers will miss events");
@@ -64,7 +56,6 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         let mut arguments = chosen.to_arguments();
         arguments.keyword.extend(options.events.map(|bytes| (LIMIT_KEYWORD.into(), bytes.into())));
         if let Some(keep) = options.events_keep {
-            require_version(&client, Version::V3)?;
             let keep = keep.checked("--events-keep");
             arguments.keyword.push((
                 KEEP_KEYWORD.into(),

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use concoord_auth::{KeyStore, Signed};
 use concoord_core::format::durable::{Content, Snapshot, SnapshotSummary};
-use concoord_os::Compat;
 use concoord_protocol::message::{Request, SnapshotMetadata};
 use concoord_server::node::config::{Backup, FieldMatching};
 use concoord_server::storage::BackupFile;
@@ -23,7 +22,7 @@ use crate::backup::transfer::{BUFFER_BYTES, connect, not_written, request_backup
 use crate::commands::replica;
 use crate::exit::{EXIT_CODES, Failure};
 use crate::options::cluster::{ClusterOptions, KeyOption};
-use crate::options::parse::{file_or_stream, seconds};
+use crate::options::parse::seconds;
 use crate::output::{fields, note, note_result, say_result};
 use crate::replica_connection::ReplicaConnection;
 use crate::text::time::utc;
@@ -102,15 +101,10 @@ pub(crate) struct Show {
     json: bool,
 }
 
-pub(crate) fn run(
-    command: &Command,
-    installed: Option<PathBuf>,
-    compat: Compat,
-) -> Result<(), Failure> {
+pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), Failure> {
     match command {
-        Command::Save(options) => save(options, compat),
+        Command::Save(options) => save(options),
         Command::Restore(Restore { file, at, trust, by_position, restoring, options }) => {
-            let file = file_or_stream(file, compat);
             let key_file = options.key.credentials().path();
             let source = Source::open(file, *at, &key_file)?;
             if !trust {
@@ -127,7 +121,7 @@ pub(crate) fn run(
         }
         Command::Show(Show { file, at, key, json }) => {
             let BackupFile { metadata, snapshot, content_bytes, signer, .. } =
-                Source::open(file_or_stream(file, compat), *at, &key.credentials().path())?.backup;
+                Source::open(file, *at, &key.credentials().path())?.backup;
             let shown = describe(&metadata, &snapshot, content_bytes, signer)?;
             say_result(*json, &shown, &fields(&shown));
             Ok(())
@@ -136,8 +130,8 @@ pub(crate) fn run(
 }
 
 /// Requests a backup from a replica, writes it, and prints its description.
-fn save(options: &Save, compat: Compat) -> Result<(), Failure> {
-    let file = file_or_stream(&options.file, compat);
+fn save(options: &Save) -> Result<(), Failure> {
+    let file = &options.file;
     let folder_copy = options.folder.copy(options.cluster.folder().as_deref())?;
     let output = BackupOutput::open(file).map_err(|error| not_written(file, &error))?;
     let print = if output.is_standard_output() { note_result } else { say_result };

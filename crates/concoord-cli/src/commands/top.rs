@@ -9,7 +9,6 @@ use concoord_protocol::activity::Activity;
 use concoord_protocol::address::Address;
 use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::quota::Size;
-use concoord_protocol::version::Version;
 use concoord_server::observe::escape;
 use serde_json::Value as Json;
 
@@ -68,9 +67,6 @@ pub(crate) fn find_member(
     let view = status.view.as_ref();
     let view =
         view.ok_or_else(|| Failure::new(Exit::NotReady, member_statuses::reason(&status)))?;
-    if view.version < Version::V3 {
-        return Err(Failure::new(Exit::Refused, "this needs release 2.2 on all replicas"));
-    }
     let leader = status.leader.and_then(|id| view.member(id)).unwrap_or(&status.replica);
     Ok(with_address(boot, member.unwrap_or(&leader.address)))
 }

@@ -19,15 +19,13 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use concoord::{Arguments, CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
-use concoord_os::unpadded;
 use concoord_protocol::activity::{ClassProgress, MigrationStatus};
 use concoord_protocol::classes::{ClassChanges, Prefer, UpgradeRequest};
-use concoord_protocol::code::{Code, Direction, FORMER_NAMES, UpgradeError, UpgradeOptions};
+use concoord_protocol::code::{Code, Direction, FORMER_NAMES, UpgradeOptions};
 use concoord_protocol::code_notes::RUN_MIGRATIONS;
 use concoord_protocol::fingerprint::RULE;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::package_rule::PackageRule;
-use concoord_protocol::version::Version;
 use concoord_protocol::view::View;
 use concoord_server::hosting::next_code::{Findings, Installed};
 use concoord_server::hosting::python_process;
@@ -179,7 +177,7 @@ impl Options {
 }
 
 fn old_and_new(text: &str) -> Result<(String, String), &'static str> {
-    let names = text.split_once('=').map(|(old, new)| (unpadded(old), unpadded(new)));
+    let names = text.split_once('=').map(|(old, new)| (old.trim(), new.trim()));
     let names = names.filter(|(old, new)| !old.is_empty() && !new.is_empty());
     names.map(|(old, new)| (old.into(), new.into())).ok_or("write it as old.Name=new.Name")
 }
@@ -213,7 +211,6 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     let mut retry_after = conversion::FIRST_RETRY;
     options.report().during(|| {
         loop {
-            voters.check_release()?;
             let Ending::LacksVoters(failure) =
                 plan_and_carry_out(options, installed.as_deref(), &voters)?
             else {
@@ -245,22 +242,9 @@ fn plan_and_carry_out(
     let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
     let code = cluster_classes::code(&client)?;
     let list = cluster_classes::list(&client, !options.remove.is_empty())?;
-    let is_version_1 = list.is_none();
     let names = cluster_classes::interfaces(&client)?;
-    let has_notes = client.status()?.view.is_some_and(|view| view.version >= Version::V5);
-    let cluster = Cluster { code, names, list: list.unwrap_or_default(), is_version_1, has_notes };
-    // `concoord.open` always passes `--keep-missing`. Without notes, a missing class is an error.
-    if !has_notes && (options.drop_values || options.keep_missing && !options.events) {
-        let text = "--keep-missing and --drop-values need release 2.4 on all replicas: see \
-                    `concoord members`";
-        return Err(Failure::new(Exit::Refused, text));
-    }
-    let (boot, old) = (options.cluster.bootstrap(), &cluster.code);
-    if (options.rehearse || options.rollback) && cluster_view(&boot)?.version < Version::V3 {
-        let text =
-            "--rehearse and --rollback need release 2.2 on all replicas: see `concoord members`";
-        return Err(Failure::new(Exit::Refused, text));
-    }
+    let cluster = Cluster { code, names, list };
+    let old = &cluster.code;
     let python = python::choose(options.python.as_deref(), installed);
     let (plan, mut new, findings) = if options.rollback {
         let (plan, new) = rollback::plan(&client, &cluster, options.delete_objects)?;
@@ -268,10 +252,8 @@ fn plan_and_carry_out(
     } else {
         plan_from_files(options, &client, &cluster, &python)?
     };
-    if has_notes {
-        let returning = earlier_files::carry_over(old, &mut new);
-        report_earlier_files(options, returning)?;
-    }
+    let returning = earlier_files::carry_over(old, &mut new);
+    report_earlier_files(options, returning)?;
     let refusal = report_findings(options, &findings, &plan, &python)?;
     if let Some(failure) = check_voters(options, voters, &plan, &switches(old, &new))? {
         return Ok(Ending::LacksVoters(failure));
@@ -391,7 +373,7 @@ fn carry_out(
     voters: &Voters,
     refusal: Option<String>,
 ) -> Result<(), Failure> {
-    let &Cluster { code: ref old, is_version_1, .. } = cluster;
+    let old = &cluster.code;
     let mut changed = Vec::from_iter(new.fingerprint.differing(&old.fingerprint));
     changed.retain(|name| !name.starts_with(CLASS_PART) && *name != FORMER_NAMES);
     let conversion = voters.conversion(options.repeat_calls);
@@ -405,8 +387,7 @@ fn carry_out(
     steps.extend(code_change(&changed, old, new));
     let mut requests = Vec::new();
     if !steps.is_empty() {
-        let replaces = (!is_version_1).then(|| old.digest());
-        let changes = ClassChanges { replaces, ..plan.changes.clone() };
+        let changes = ClassChanges { replaces: Some(old.digest()), ..plan.changes.clone() };
         let mut request =
             UpgradeRequest { changes, ..UpgradeRequest::of(new.clone(), options.timeout) };
         request.options.direction = options.direction();
@@ -443,7 +424,7 @@ fn carry_out(
         (false, false) => {
             let will =
                 if options.rehearse { "This rehearses an upgrade that would" } else { "This will" };
-            let notice = format!("{will} {steps}. {}", pause_notice(plan, old, new, is_version_1));
+            let notice = format!("{will} {steps}. {}", pause_notice(plan, old, new));
             let (taken, status) = perform(client, options, &notice, requests, options.rehearse)?;
             status.iter().for_each(|status| note(progress::summary(status, plan)));
             if let Some((status, result)) =
@@ -484,7 +465,6 @@ fn plan_from_files(
     cluster: &Cluster,
     python: &Path,
 ) -> Result<(Plan, Code, Findings), Failure> {
-    let is_version_1 = cluster.is_version_1;
     let mut classes = class_modules::expand(&options.classes, &cluster.names, python)?;
     if options.names_nothing() {
         classes = cluster.code.classes();
@@ -500,47 +480,23 @@ fn plan_from_files(
     };
     classes.retain(|class| options.classes.contains(class) || !is_removed(class));
     let mut plan = Plan::new(&options.wanted(&classes), cluster)?;
-    if plan.changes_classes() && is_version_1 {
-        let text = format!(
-            "this would {}, but the cluster has the version of ConCoord 2.0, whose classes are \
-             fixed: first move all replicas to release 2.1. `concoord members` shows the versions",
-            class_changes(&plan, cluster).join("; ")
-        );
-        return Err(Failure::new(Exit::Refused, text));
-    }
-    if let Some(name) = plan.renamed_values.keys().next()
-        && cluster_view(&options.cluster.bootstrap())?.version < Version::V4
-    {
-        let text = format!(
-            "{}. Other classes need release 2.3 on all replicas: see `concoord members`",
-            UpgradeError::NotRenamable(name.clone())
-        );
-        return Err(Failure::new(Exit::Refused, text));
-    }
     let old = &cluster.code;
-    let rule = package_rule_after(options.packages, &plan, old, is_version_1)?;
-    let needs_indexes = cluster.has_notes && (options.keep_missing || options.events);
+    let rule = package_rule_after(options.packages, &plan, old)?;
+    let needs_indexes = options.keep_missing || options.events;
     let indexes = if needs_indexes { installed_indexes(client)? } else { None };
     let renamed = plan.changes.renamed.clone();
-    let installed = cluster.has_notes.then_some(Installed {
+    let installed = Installed {
         code: old,
         renamed: &renamed,
         indexes: indexes.as_ref(),
         keeps_missing: options.keep_missing,
-    });
-    let (mut new, mut findings) = new_code::for_plan(&plan, old, installed.as_ref(), python)?;
+    };
+    let (mut new, mut findings) = new_code::for_plan(&plan, old, &installed, python)?;
     if options.keep_missing && remove_absent_without_objects(client, &mut plan, &new)? {
-        (new, findings) = new_code::for_plan(&plan, old, installed.as_ref(), python)?;
+        (new, findings) = new_code::for_plan(&plan, old, &installed, python)?;
     }
     new_code::warn_of_new_writes(&plan, old, &new, options.report());
     new.fingerprint = new.fingerprint.with_rule(rule);
-    if is_version_1 {
-        new.fingerprint = new.fingerprint.without_unrecorded();
-    }
-    if !cluster.has_notes {
-        new = new.without_notes();
-    }
-
     Ok((plan, new, findings))
 }
 
@@ -566,7 +522,7 @@ fn remove_absent_without_objects(
     if !plan.hosted.iter().any(|class| new.is_absent(class)) {
         return Ok(false);
     }
-    let mut empty = cluster_classes::list(client, true)?.unwrap_or_default().classes;
+    let mut empty = cluster_classes::list(client, true)?.classes;
     empty.retain(|class| class.objects == 0 && new.is_absent(&class.name));
     for class in &empty {
         plan.remove_empty(&class.name);
@@ -658,16 +614,12 @@ fn fits_by_dropping(client: &Client, options: &Options, request: &UpgradeRequest
     rehearse(client, options, &dropping).is_ok()
 }
 
-/// Returns what would be migrated; `None` if the cluster is too old to tell.
+/// Returns what would be migrated; `None` if no member has told that.
 fn rehearse(
     client: &Client,
     options: &Options,
     request: &UpgradeRequest,
 ) -> Result<Option<MigrationStatus>, Failure> {
-    let view = cluster_view(&options.cluster.bootstrap())?;
-    if view.version < Version::V3 {
-        return check_releases(&view).map(|_| None);
-    }
     let notice = "A rehearsal checks the stored objects.";
     Ok(perform(client, options, notice, vec![request.clone()], true)?.1)
 }
@@ -682,9 +634,7 @@ fn perform(
 ) -> Result<(Duration, Option<MigrationStatus>), Failure> {
     let boot = &options.cluster.bootstrap();
     let (view, first) = (&cluster_view(boot)?, requests.first_mut().expect("something changes"));
-    if let Some(warning) = check_releases(view)? {
-        note(warning);
-    }
+    check_releases(view)?;
     let disks =
         disk_status::ask(boot, view.members.iter().map(|(member, _)| member), ANSWER_TIMEOUT);
     let limits =
@@ -708,7 +658,7 @@ fn perform(
 /// Returns false only if the cluster says that it has no queue of jobs. Each folder has the class
 /// `Jobs`, but most have no queue.
 fn may_have_queues(client: &Client) -> bool {
-    let Ok(Some(list)) = cluster_classes::list(client, true) else { return true };
+    let Ok(list) = cluster_classes::list(client, true) else { return true };
     list.classes.iter().any(|class| class.name == new_code::JOBS && class.objects > 0)
 }
 
@@ -736,19 +686,12 @@ fn package_rule_after(
     named: Option<PackageRule>,
     plan: &Plan,
     old: &Code,
-    is_version_1: bool,
 ) -> Result<PackageRule, Failure> {
-    let text = match named {
-        Some(PackageRule::Patch) if is_version_1 => {
-            "the cluster has the version of ConCoord 2.0, which needs exact versions of packages: \
-             first move all replicas to release 2.1. `concoord members` shows the versions"
-        }
-        Some(PackageRule::Patch) if plan.hosted.is_empty() => {
-            "a cluster with no Python class has no rule for packages: name a class to add"
-        }
-        _ => return Ok(named.unwrap_or_else(|| old.fingerprint.package_rule())),
-    };
-    Err(Failure::new(Exit::Refused, text))
+    if named == Some(PackageRule::Patch) && plan.hosted.is_empty() {
+        let text = "a cluster with no Python class has no rule for packages: name a class to add";
+        return Err(Failure::new(Exit::Refused, text));
+    }
+    Ok(named.unwrap_or_else(|| old.fingerprint.package_rule()))
 }
 
 /// Fails if the hosts would need another Python or other packages. A command in an outdated
@@ -819,18 +762,11 @@ fn cluster_view(boot: &str) -> Result<View, Failure> {
     addresses.iter().find_map(view_of).ok_or_else(|| Failure::new(Exit::NotReady, text))
 }
 
-/// Refuses a cluster that is between two releases. Returns a warning if its release can damage data.
-fn check_releases(view: &View) -> Result<Option<&'static str>, Failure> {
+/// Refuses a cluster that is between two releases.
+fn check_releases(view: &View) -> Result<(), Failure> {
     let ahead = view.members.iter().filter(|(member, _)| member.versions.max > view.version);
     let state = match ahead.count() {
-        0 if view.version >= Version::V2 => return Ok(None),
-        0 => {
-            return Ok(Some(
-                "WARNING: this cluster runs ConCoord 2.0, which migrates stored values by position. \
-                 If you have changed the fields of a dataclass or named tuple, or the members of an \
-                 enum, their values become wrong without an error. Release 2.1 keeps them by name.",
-            ));
-        }
+        0 => return Ok(()),
         count if count < view.members.len() => "the members run different releases of ConCoord",
         _ => "the cluster switches to its new release of ConCoord only when all members answer",
     };
@@ -898,10 +834,8 @@ fn upgrade(client: &Client, request: &UpgradeRequest) -> Result<(), Failure> {
     Err(failure)
 }
 
-fn pause_notice(plan: &Plan, old: &Code, new: &Code, is_version_1: bool) -> &'static str {
-    if is_version_1 {
-        "Calls wait while the replicas migrate their objects."
-    } else if plan.changes.migrated_classes(old, new).is_empty() {
+fn pause_notice(plan: &Plan, old: &Code, new: &Code) -> &'static str {
+    if plan.changes.migrated_classes(old, new).is_empty() {
         "No object needs a migration. Calls wait only while the cluster switches to the new code."
     } else {
         "Objects that need it migrate in the background. Calls wait only at the end."
@@ -910,15 +844,15 @@ fn pause_notice(plan: &Plan, old: &Code, new: &Code, is_version_1: bool) -> &'st
 
 #[cfg(test)]
 mod tests {
-    use concoord_protocol::version::Versions;
+    use concoord_protocol::version::{Version, Versions};
     use concoord_protocol::view::{ClusterId, ForkPoint, Member, ReplicaId, Role};
 
     use super::*;
 
     /// Checks a cluster of that version, whose members support the versions up to `highest`.
-    fn check(version: u8, highest: [u8; 2]) -> Result<Option<&'static str>, Failure> {
+    fn check(version: u8, highest: [u8; 2]) -> Result<(), Failure> {
         let [voter, learner] = highest.map(|max| Member {
-            versions: Versions { min: Version::V1, max: Version(max) },
+            versions: Versions { min: Version(version), max: Version(max) },
             ..Member::new(ReplicaId(1), ([127, 0, 0, 1], 1).into())
         });
         let mut view = View::first(ClusterId(1), voter, ForkPoint::default());
@@ -928,21 +862,12 @@ mod tests {
     }
 
     #[test]
-    fn cluster_of_version_1_has_only_the_exact_rule() {
-        let plan = Plan { hosted: vec!["a.A".into()], ..Plan::default() };
-        let after = |rule| package_rule_after(Some(rule), &plan, &Code::default(), true);
-        assert_eq!(after(PackageRule::Exact).unwrap(), PackageRule::Exact);
-        assert!(after(PackageRule::Patch).unwrap_err().message.contains("release 2.1"));
-    }
-
-    #[test]
-    fn cluster_between_releases_is_refused_and_one_of_2_0_gets_a_warning() {
-        assert!(matches!(check(2, [2, 2]), Ok(None)));
-        assert!(matches!(check(1, [1, 1]), Ok(Some(warning)) if warning.contains("by position")));
+    fn cluster_between_releases_is_refused() {
+        check(6, [6, 6]).unwrap();
         for (version, highest, reason) in [
-            (1, [1, 2], "different releases"),
-            (2, [3, 2], "different releases"),
-            (1, [2, 2], "all members answer"),
+            (6, [6, 7], "different releases"),
+            (7, [8, 7], "different releases"),
+            (6, [7, 7], "all members answer"),
         ] {
             let Err(failure) = check(version, highest) else { panic!("{highest:?} is accepted") };
             assert_eq!(failure.exit, Exit::Refused);

@@ -2,14 +2,14 @@
 
 use std::any::TypeId;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::{
     PathBufValueParser, PossibleValue, PossibleValuesParser, StringValueParser, TypedValueParser,
 };
 use concoord::Bootstrap;
-use concoord_os::{Compat, intended_path, parse_seconds, unpadded, unquoted};
+use concoord_os::{intended_path, parse_seconds, unpadded, unquoted};
 use concoord_protocol::message::CacheLimit;
 use concoord_protocol::package_rule::PackageRule;
 use concoord_server::HISTORY_BYTES_MIN;
@@ -34,11 +34,6 @@ pub(crate) fn with_clean_values(command: clap::Command) -> clap::Command {
             option
         }
     })
-}
-
-/// Returns the path of a backup or a token. In release 2.0, `-` is a file and no standard stream.
-pub(crate) fn file_or_stream(given: &Path, compat: Compat) -> &Path {
-    if compat == Compat::V2_0 && given == Path::new("-") { Path::new("./-") } else { given }
 }
 
 /// Parses a port other than 0.

@@ -5,7 +5,6 @@ use std::time::Duration;
 use concoord_protocol::address::Address;
 use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::retention::{ArchiveStatus, Retention};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::Member;
 use concoord_server::observe::escape;
 use serde_json::Value as Json;
@@ -17,9 +16,9 @@ use crate::text::time::in_words;
 /// The members that have answered, each with its archive if it has one.
 pub(crate) type Archives<'a> = Vec<(&'a Address, Option<ArchiveStatus>)>;
 
-/// Asks a member, if it has objects and knows the request.
+/// Asks a member, if it has objects.
 pub(crate) fn retention(boot: &str, member: &Member, timeout: Duration) -> Option<Retention> {
-    if member.witness || member.versions.max < Version::V3 {
+    if member.witness {
         return None;
     }
     let mut connection =

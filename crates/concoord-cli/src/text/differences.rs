@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use concoord_protocol::difference::Difference;
 use concoord_protocol::message::{Answer, Request};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::Member;
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
@@ -20,8 +19,7 @@ use crate::text::time::{ago, utc};
 const LINES_MAX: usize = 10;
 
 /// Asks the members which differences between copies they know of, and returns the differences with
-/// the latest first. Skips witnesses, members of releases before 2.3, and members that don't
-/// answer.
+/// the latest first. Skips witnesses, and members that don't answer.
 pub(crate) fn ask<'a>(
     boot: &str,
     members: impl Iterator<Item = &'a Member>,
@@ -36,7 +34,7 @@ pub(crate) fn ask<'a>(
             }
         }
     };
-    let able = members.filter(|it| !it.witness && it.versions.max >= Version::V4);
+    let able = members.filter(|it| !it.witness);
     let mut answered: Vec<_> = able.filter_map(ask).flatten().collect();
     answered.sort_by_key(|difference| Reverse(difference.found_ms));
     // Several members may report the same difference, since each lists all differences that it has

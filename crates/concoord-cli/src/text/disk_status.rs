@@ -5,14 +5,13 @@ use std::time::Duration;
 use concoord_protocol::address::Address;
 use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::quota::{DiskStatus, Size};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::Member;
 use serde_json::{Value as Json, json};
 
 use crate::options::cluster::with_address;
 use crate::replica_connection::ReplicaConnection;
 
-/// Asks those members that store objects on a disk, and know the request.
+/// Asks those members that store objects on a disk.
 pub(crate) fn ask<'a>(
     boot: &str,
     members: impl Iterator<Item = &'a Member>,
@@ -27,7 +26,7 @@ pub(crate) fn ask<'a>(
             }
         }
     };
-    let able = members.filter(|it| it.durable && !it.witness && it.versions.max >= Version::V3);
+    let able = members.filter(|it| it.durable && !it.witness);
     able.filter_map(ask).collect()
 }
 

@@ -7,7 +7,6 @@ use concoord::{Client, Options, Status};
 use concoord_protocol::address::Address;
 use concoord_protocol::history_query::HistoryUsage;
 use concoord_protocol::quota::Size;
-use concoord_protocol::version::Version;
 use concoord_protocol::view::Member;
 use concoord_server::date::wall_ms;
 use serde_json::{Value as Json, json};
@@ -18,14 +17,13 @@ use crate::text::time::utc;
 /// The members that have answered, with their history if they keep one.
 pub(crate) type Histories = HashMap<Address, Option<HistoryUsage>>;
 
-/// Asks the ready members of a cluster of version 2. This opens no session.
+/// Asks the ready members. This opens no session.
 pub(crate) fn ask<'a>(
     boot: &str,
     answers: impl Iterator<Item = (&'a Member, &'a Status)>,
     timeout: Duration,
 ) -> Histories {
-    let ask = |(member, status): (&Member, &Status)| {
-        status.view.as_ref().filter(|view| view.version >= Version::V2)?;
+    let ask = |(member, _): (&Member, &Status)| {
         let options = Options { timeout, ..Options::default() };
         let client = Client::of_replica(&with_address(boot, &member.address), options).ok()?;
         Some((member.address.clone(), client.history_status().ok()?.usage))

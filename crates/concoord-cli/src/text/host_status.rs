@@ -7,7 +7,6 @@ use std::time::Duration;
 use concoord_protocol::address::Address;
 use concoord_protocol::host::{HostFault, HostReport, LinkFault};
 use concoord_protocol::message::{Answer, Request};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, Role};
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
@@ -22,14 +21,13 @@ use crate::text::upgrade_status;
 const CALM_LINK: Duration = Duration::from_secs(30);
 
 /// The `reason` in a ready member's status begins with this text while the member's checkpoints
-/// fail. All releases use the same text.
+/// fail.
 const UNSAVED_WARNING: &str = "the state can't be saved";
 
 /// The address of each member that has answered, with the member's report about its host.
 pub(crate) type Hosts<'a> = Vec<(&'a Address, HostReport)>;
 
-/// Asks each member for the report about its host. Skips members that don't answer, and members of
-/// releases before 2.3, which don't know this request.
+/// Asks each member for the report about its host. Skips members that don't answer.
 pub(crate) fn ask<'a>(
     boot: &str,
     members: impl Iterator<Item = &'a Member>,
@@ -44,8 +42,7 @@ pub(crate) fn ask<'a>(
             }
         }
     };
-    let able = members.filter(|member| member.versions.max >= Version::V4);
-    able.filter_map(|member| ask(&member.address)).collect()
+    members.filter_map(|member| ask(&member.address)).collect()
 }
 
 /// Whether a cluster would survive another failure.

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::token_report::{EndingToken, RefusedClient, TokenReport};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::Member;
 use concoord_server::date::wall_ms;
 use concoord_server::observe::escape;
@@ -20,7 +19,7 @@ use crate::text::time::{ago, in_words, utc};
 const LINES_MAX: usize = 10;
 
 /// Asks the members about the tokens of their clients, and merges the answers. Skips members that don't
-/// answer, and members of releases before 2.4, which don't know this request.
+/// answer.
 pub(crate) fn ask<'a>(
     boot: &str,
     members: impl Iterator<Item = &'a Member>,
@@ -35,7 +34,7 @@ pub(crate) fn ask<'a>(
             }
         }
     };
-    merge(members.filter(|it| it.versions.max >= Version::V5).filter_map(ask))
+    merge(members.filter_map(ask))
 }
 
 /// Keeps the first end of each client name, and the last refusal of each client.

@@ -1,7 +1,6 @@
 //! Describes the replicas that await an upgrade, for `concoord status`.
 
 use concoord::Status;
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{Role, View};
 
 use crate::member_statuses::Answered;
@@ -19,10 +18,7 @@ pub(crate) fn to_line(view: &View, answers: &[Answered<'_>]) -> Option<String> {
         [only] => format!("Only {only} runs methods. If it fails, hosted calls wait."),
         several => format!("{} voters run methods.", several.len()),
     };
-    let next = if view.version < Version::V5 {
-        "A new release of ConCoord needs a rollout of its own: give these hosts their former Python \
-         and packages back, and finish that rollout first."
-    } else if 2 * awaiting.len() > count {
+    let next = if 2 * awaiting.len() > count {
         "Run `concoord upgrade` with the new Python and packages, unless an upgrade is running \
          already. To give up, put these hosts back."
     } else if count == 2 {

@@ -3,8 +3,7 @@
 use concoord::{Error, Loss, Refusal};
 use concoord_convert::value::Decoder;
 use concoord_protocol::transaction::failed_call;
-use concoord_protocol::value::common::TOO_NEW;
-use pyo3::exceptions::{PyTypeError, PyValueError};
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyType;
 
@@ -22,12 +21,6 @@ pub(crate) fn to_exception(py: Python<'_>, error: &Error) -> PyErr {
             return failure.map_or_else(|error| error, PyErr::from_value);
         }
         Error::Encode(error) => return PyValueError::new_err(error.to_string()),
-        Error::Refusal(Refusal::NoSuchMethod { method, .. }) if method == TOO_NEW => {
-            return PyTypeError::new_err(
-                "cannot encode an argument: values such as a deque, a range or an array need release \
-                 2.3 on all replicas. Convert it with list(...) or dict(...)",
-            );
-        }
         Error::Bootstrap(_) => "BootstrapError",
         Error::Unreachable { .. } => "UnreachableError",
         Error::Lost { .. } => "LockLost",

@@ -7,7 +7,7 @@ use concoord_json::to_json;
 use concoord_protocol::operation::Operation;
 use serde_json::{Value as Json, json};
 
-use crate::cluster_calls::{note_warnings, require_version};
+use crate::cluster_calls::note_warnings;
 use crate::cluster_classes::{dotted, interfaces};
 use crate::exit::{Exit, Failure, unexpected_answer};
 use crate::output::{say_result, titled};
@@ -53,7 +53,6 @@ pub(crate) fn run(
     as_json: bool,
 ) -> Result<(), Failure> {
     let arguments = options.arguments()?;
-    require_version(client, Operation::Edit.first_version())?;
     let class = dotted(&options.class, || interfaces(client))?;
     let object = Some(ObjectName { class, name: options.name.clone() });
     let call_options = CallOptions { object, ..CallOptions::default() };

@@ -16,14 +16,12 @@ use std::time::Duration;
 use concoord::Client;
 use concoord_protocol::classes::Prefer;
 use concoord_protocol::code::Direction;
-use concoord_protocol::version::Version;
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
 use self::selected::Selected;
 use self::sender::{Done, NotDone, Sender};
 use crate::backup::source::{AtOption, Source};
-use crate::cluster_calls;
 use crate::cluster_classes;
 use crate::commands::export::saved::Saved;
 use crate::exit::{Exit, Failure};
@@ -87,7 +85,6 @@ pub(crate) fn run(
     options: &Options,
     installed: Option<&Path>,
 ) -> Result<(), Failure> {
-    cluster_calls::require_version(target.client, Version::V3)?;
     let (code, interfaces) =
         (cluster_classes::code(target.client)?, cluster_classes::interfaces(target.client)?);
     let class = interfaces.find(&options.class, Prefer::BuiltIn)?.class.clone();
@@ -161,7 +158,7 @@ fn read_names() -> Result<BTreeSet<String>, Failure> {
 fn compare(target: &Target<'_>, selected: &Selected) -> Result<(), Failure> {
     let present = Saved::of(Source::fetch(target.cluster, target.timeout, &std::env::temp_dir())?)?;
     let now = present.states(&selected.class, &|name| selected.names.contains(name))?;
-    let sender = Sender::new(target.client, target.timeout, selected)?;
+    let sender = Sender::new(target.client, target.timeout, selected);
     let mut results = Vec::new();
     for (name, then) in selected.states(&present)? {
         let changes = difference::between(now.get(&name).unwrap_or(&json!({})), &then);
@@ -184,7 +181,7 @@ fn compare(target: &Target<'_>, selected: &Selected) -> Result<(), Failure> {
 }
 
 fn restore(target: &Target<'_>, selected: &Selected) -> Result<(), Failure> {
-    let mut sender = Sender::new(target.client, target.timeout, selected)?;
+    let mut sender = Sender::new(target.client, target.timeout, selected);
     let mut results = Vec::new();
     let mut report = |name: &str, outcome: &str| {
         if target.as_json {

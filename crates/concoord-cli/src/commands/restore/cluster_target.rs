@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use concoord_protocol::classes::ClassKind;
 use concoord_protocol::code::Code;
-use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::Size;
 use concoord_protocol::view::View;
 use concoord_server::date::{timestamp, wall_ms};
@@ -103,7 +102,7 @@ pub(super) fn restore(
     Ok(())
 }
 
-/// Returns the view of the cluster, once a replica serves and all replicas know restores.
+/// Returns the view of the cluster, once a replica serves.
 fn serving_view(boot: &str) -> Result<View, Failure> {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
@@ -112,15 +111,7 @@ fn serving_view(boot: &str) -> Result<View, Failure> {
             Err(failure) if failure.exit == Exit::Refused => return Err(failure),
             Err(failure) => failure,
             Ok(status) => match &status.view {
-                Some(view)
-                    if status.ready && view.version >= Operation::RestoreAll.first_version() =>
-                {
-                    return Ok(view.clone());
-                }
-                Some(_) if status.ready => Failure::new(
-                    Exit::Refused,
-                    "a running cluster can be restored only once all its replicas run this release",
-                ),
+                Some(view) if status.ready => return Ok(view.clone()),
                 Some(_) | None => Failure::new(
                     Exit::NotReady,
                     format!(
@@ -258,7 +249,7 @@ fn warn_of_silent(trial: &Trial) {
 /// Waits until the new worker serves, and prints how many objects each class has.
 fn report_objects(uploader: &Uploader<'_>) {
     let classes = match cluster_classes::list(&uploader.client, true) {
-        Ok(list) => list.map(|list| list.classes).unwrap_or_default(),
+        Ok(list) => list.classes,
         Err(Failure { message, .. }) => {
             return note(format!("Warning: the cluster serves no Python objects yet: {message}"));
         }

@@ -31,21 +31,11 @@ impl RestoreOptions {
         Self { replace: false, no_serve: true, pause_jobs }
     }
 
-    /// Fails if an option needs a data folder, and the replica has none, or if the queues can't pause.
+    /// Fails if an option needs a data folder, and the replica has none.
     pub(crate) fn check(self, config: &ReplicaConfig) -> Result<(), Failure> {
         if (self.replace || self.no_serve) && config.data_dir.is_none() {
             let text = "--replace and --no-serve need a data folder: use --data-dir or -w";
             return Err(Failure::usage(text));
-        }
-        let saved = config.restore.as_ref().and_then(|it| it.snapshot.summary().ok());
-        let mut classes = saved.iter().flat_map(|it| &it.code.interfaces);
-        let is_old = classes.any(|it| it.class == jobs::CLASS && it.method("pause").is_none());
-        if self.pause_jobs && is_old && config.object.worker.classes.is_empty() {
-            return Err(Failure::usage(format!(
-                "the queues of release 2.1 can't be paused: add -o {} to convert them, or stop the workers \
-                 and leave out --pause-jobs",
-                jobs::CLASS
-            )));
         }
         Ok(())
     }

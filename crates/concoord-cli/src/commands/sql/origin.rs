@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use concoord_core::saved_objects::SavedObjects;
 use concoord_protocol::message::{Request, TOO_MANY_BACKUPS};
-use concoord_protocol::version::Version;
 
 use super::names::Words;
 use crate::backup::folder_source::{FolderCopy, FolderOptions};
@@ -80,20 +79,15 @@ fn of_cluster(
     words: &Words,
 ) -> Result<Saved, Failure> {
     let mut connection = transfer::connect(cluster, timeout)?;
-    let can_select = connection.version >= Version::V5;
-    let mut fetch = |request: Request| {
-        let folder = std::env::temp_dir();
-        Saved::of(Source::request(&mut connection, &request, cluster, timeout, &folder)?)
-    };
-    if !can_select {
-        return fetch(Request::Backup);
-    }
+    let folder = std::env::temp_dir();
     // The first backup has no tables, and only tells the classes. The second one has their records. A
     // third one is needed if an upgrade has added or renamed a class in between.
     let mut requested = BTreeSet::new();
     loop {
         let names = Vec::from_iter(requested.iter().map(String::as_str));
-        let saved = fetch(Request::Tables(names.join(" ")))?;
+        let request = Request::Tables(names.join(" "));
+        let saved =
+            Saved::of(Source::request(&mut connection, &request, cluster, timeout, &folder)?)?;
         let needed = needed_tables(&saved.objects, words);
         if needed.is_subset(&requested) {
             return Ok(saved);

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use concoord::Status;
 use concoord_protocol::code::{Repeats, UpgradeError};
 use concoord_protocol::message::Request;
-use concoord_protocol::version::Version;
 use concoord_protocol::view::Role;
 use concoord_server::storage::KeptCopies;
 
@@ -43,7 +42,6 @@ pub(super) struct Voters {
     serving: Vec<Status>,
     /// The voters that answer, but neither await nor serve, as during their start.
     unready: Vec<Status>,
-    has_old_version: bool,
 }
 
 impl Voters {
@@ -51,7 +49,7 @@ impl Voters {
     pub(super) fn ask(boot: &str) -> Self {
         let first = member_statuses::first(boot, ANSWER_TIMEOUT);
         let Some(view) = first.ok().and_then(|status| status.view) else { return Self::default() };
-        let mut voters = Self { has_old_version: view.version < Version::V5, ..Self::default() };
+        let mut voters = Self::default();
         for (member, role, answer) in member_statuses::ask_all(boot, &view, ANSWER_TIMEOUT) {
             if role != Role::Voter || member.witness {
                 continue;
@@ -114,16 +112,6 @@ impl Voters {
 
     pub(super) const fn any_awaits(&self) -> bool {
         !self.awaiting.is_empty()
-    }
-
-    /// Fails if hosts have got a new environment together with a new release of ConCoord.
-    pub(super) fn check_release(&self) -> Result<(), Failure> {
-        if !self.any_awaits() || !self.has_old_version {
-            return Ok(());
-        }
-        let text = "a new release of ConCoord needs a rollout of its own: give the hosts their former \
-                    Python and packages back, and finish that rollout first";
-        Err(Failure::new(Exit::Refused, text))
     }
 
     /// Returns the failure of a command that would make these `switches`, and needs more voters.

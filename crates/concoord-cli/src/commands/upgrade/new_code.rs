@@ -57,11 +57,11 @@ pub(super) fn warn_of_new_writes(plan: &Plan, old: &Code, new: &Code, report: Re
 }
 
 /// Returns the code for the hosted classes of the plan. It needs Python only if they may change.
-/// `installed` describes `old`, if the cluster version allows notes in the code.
+/// `installed` describes `old`.
 pub(super) fn for_plan(
     plan: &Plan,
     old: &Code,
-    installed: Option<&Installed<'_>>,
+    installed: &Installed<'_>,
     python: &Path,
 ) -> Result<(Code, Findings), Failure> {
     let keeps_names = plan.renamed_values.is_empty() && plan.given_up.is_empty();
@@ -92,7 +92,7 @@ pub(super) fn for_plan(
         }
         Ok((code, findings))
     };
-    let mut failure = match load(&plan.hosted, installed) {
+    let mut failure = match load(&plan.hosted, Some(installed)) {
         Ok((code, findings)) => return Ok((without_removed(code, plan)?, findings)),
         Err(failure) => failure,
     };

@@ -28,11 +28,6 @@ pub(super) struct Cluster {
     pub(super) code: Code,
     pub(super) names: Interfaces,
     pub(super) list: ClassList,
-    pub(super) is_version_1: bool,
-    /// Whether its code may have notes, as it may from version 5 on. See [`next_code`].
-    ///
-    /// [`next_code`]: concoord_server::hosting::next_code
-    pub(super) has_notes: bool,
 }
 
 #[derive(Default)]

@@ -5,7 +5,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use concoord_protocol::activity::{ClassProgress, MigrationStatus};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::View;
 
 use super::plan::Plan;
@@ -60,12 +59,8 @@ impl Progress<'_> {
 
     /// Asks one member after the other.
     pub(super) fn of_members(&self) -> impl Iterator<Item = MigrationStatus> {
-        let addresses = self
-            .view
-            .members
-            .iter()
-            .filter(|_| self.view.version >= Version::V3)
-            .map(|(it, _)| with_address(self.boot, &it.address));
+        let addresses =
+            self.view.members.iter().map(|(it, _)| with_address(self.boot, &it.address));
         let answers = addresses.filter_map(|address| top::ask(&address, ANSWER_TIMEOUT).ok());
         answers.map(|it| it.migration).filter(|it| it.code == self.code)
     }

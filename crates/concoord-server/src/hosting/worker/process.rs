@@ -405,8 +405,6 @@ fn spawn(command: &[OsString], spool_folder: Option<&Path>) -> io::Result<Proces
     let mut command = Command::from(python_process::command(program));
     command
         .args(arguments)
-        // That choice belongs to each caller.
-        .env_remove(concoord_os::Compat::VARIABLE)
         // All replicas must compute the same results, so hashes, texts and times must not depend on
         // the host.
         .env("PYTHONHASHSEED", "0")

@@ -9,13 +9,11 @@ use std::time::{Duration, SystemTime};
 use concoord::{Arguments, CallOptions, Client, Error, ObjectName, TransactionError, Value};
 use concoord_protocol::limits::ARGUMENT_BYTES_MAX;
 use concoord_protocol::operation::Operation;
-use concoord_protocol::quota::Size;
 use concoord_protocol::restore::Phase;
 use concoord_protocol::transaction;
-use concoord_protocol::version::Version;
 
 use super::selected::{Part, Selected};
-use crate::exit::{Exit, Failure, unexpected_answer};
+use crate::exit::{Failure, unexpected_answer};
 
 /// A large object is uploaded in parts of this size. Parts are kept small, because other calls must
 /// wait while the worker checks a part.
@@ -47,9 +45,6 @@ pub(super) struct Sender<'a> {
     client: &'a Client,
     timeout: Duration,
     selected: &'a Selected,
-    /// Whether the cluster can restore an object in several calls (see [`Phase`]), and not only in
-    /// a single call.
-    has_phases: bool,
     /// The id of this restore, which is its start time. The cluster uses the id to keep the
     /// uploaded parts apart from parts that another restore has sent for the same object.
     number: u64,
@@ -58,18 +53,12 @@ pub(super) struct Sender<'a> {
 }
 
 impl<'a> Sender<'a> {
-    pub(super) fn new(
-        client: &'a Client,
-        timeout: Duration,
-        selected: &'a Selected,
-    ) -> Result<Self, Failure> {
-        let has_phases = client.status()?.view.is_some_and(|view| view.version >= Version::V4);
+    pub(super) fn new(client: &'a Client, timeout: Duration, selected: &'a Selected) -> Self {
         let number = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
-        Ok(Self { client, timeout, selected, has_phases, number, staged: BTreeSet::new() })
+        Self { client, timeout, selected, number, staged: BTreeSet::new() }
     }
 
-    /// Fails if the object can't be read from the backup, or can't be sent to this cluster. Sends
-    /// nothing.
+    /// Fails if the object can't be read from the backup. Sends nothing.
     pub(super) fn check(&self, name: &str) -> Result<(), Failure> {
         self.whole(name).map(drop)
     }
@@ -130,15 +119,7 @@ impl<'a> Sender<'a> {
             last = Some(part);
             Ok(())
         })?;
-        if count == 1 {
-            return Ok(last);
-        }
-        if self.has_phases {
-            return Ok(None);
-        }
-        let size = Size(ARGUMENT_BYTES_MAX as u64);
-        let text = format!("it has more than {size}, which needs release 2.3 on all replicas");
-        Err(Failure::new(Exit::Raised, text))
+        Ok(last.filter(|_| count == 1))
     }
 
     fn stage(&mut self, name: &str) -> Result<(), NotDone> {
