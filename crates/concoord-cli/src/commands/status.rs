@@ -345,9 +345,6 @@ pub(crate) fn to_json(view: &View, classes: Option<&[String]>, answers: &[Answer
             json!({ "address": address, "reason": how })
         }).collect::<Vec<_>>(),
         "removed": recently_removed(view).map(removed_to_json).collect::<Vec<_>>(),
-        // Scripts from before release 2.0 read these, and the `names` of each member.
-        "lineage": view.recovery_epoch,
-        "lost": view.removed_unreplaced().map(|removed| &removed.address).collect::<Vec<_>>(),
     })
 }
 
@@ -377,7 +374,6 @@ fn member_to_json(answered: &Answered<'_>, leader: Option<&Address>) -> Json {
             "calls_per_second": status.calls_per_second,
             "uptime_ms": status.uptime_ms,
             "dns": status.dns_status,
-            "names": status.dns_status,
         }),
         Err(reason) => json!({
             "address": member.address,
