@@ -13,10 +13,6 @@ pub(crate) struct Options {
     /// Dotted name of the class; repeat it for several classes
     #[arg(short, long, value_name = "OBJECTNAME", required = true)]
     objectname: Vec<String>,
-    /// How the proxy calls: 0 and 1 wait for each result, 2 collects calls and sends them together,
-    /// 3 returns a future for each call
-    #[arg(short, long, value_name = "KIND", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=3))]
-    proxytype: u8,
     /// Also write a proxy for asyncio, such as `AsyncAccount` for `Account`
     #[arg(long)]
     aio: bool,
@@ -40,7 +36,6 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
     let mut command = python_process::command(&python);
     command.args(python_process::arguments(GENERATE));
     command.args(options.objectname.iter().flat_map(|class| ["-o", class]));
-    command.args(["-p", &options.proxytype.to_string()]);
     let flags = [("--aio", options.aio), ("--check", options.check), ("-v", options.verbose)];
     command.args(flags.into_iter().filter_map(|(flag, is_given)| is_given.then_some(flag)));
     let status = python::run(&mut command).map_err(|error| {
