@@ -114,14 +114,11 @@ pub(crate) fn refuse_empty_cluster(config: &ReplicaConfig) -> Result<(), Failure
 /// Parses a URL. An error of clap would quote it, with any password in it.
 pub(crate) fn location(url: &Path) -> Result<Location, Failure> {
     let Some(text) = url.to_str() else { return Ok(Location::Folder(url.into())) };
-    // Release 2.2 took these texts literally, so their folders may have an archive.
     let parsed = match text.parse() {
-        Ok(Location::Folder(folder)) if is_remote(text) && !folder.exists() => {
+        Ok(Location::Folder(_)) if is_remote(text) => {
             Err("it looks like a folder of another host. Mount that, or begin a local name with ./")
         }
-        Ok(Location::Folder(folder))
-            if text.contains("://") && text.contains('%') && !folder.exists() =>
-        {
+        Ok(Location::Folder(folder)) if text.contains("://") && text.contains('%') => {
             let decoded = percent_decode(folder.as_os_str().as_bytes()).collect();
             Ok(Location::Folder(OsString::from_vec(decoded).into()))
         }
