@@ -55,6 +55,21 @@ def test_keyword_name_alone_names_the_object(db):
     assert db.get(Member) == db.get(Member, "")
 
 
+@pytest.mark.parametrize("cls", [Member, Counter])
+def test_longer_names_match_a_prefix_but_do_not_make_an_object_exist(session, cls):
+    for name in "p", "pa-1", "pa-2", "pb":
+        if cls is Member:
+            session.get(Member, name, name="Ada")
+        else:
+            session.get(Counter, name).increment()
+    assert list(session.objects(cls, "pa")) == ["pa-1", "pa-2"]
+    assert list(session.objects(cls, "pa", after="a")) == ["pa-1", "pa-2"]
+    assert list(session.objects(cls, "pa", after="pa-1")) == ["pa-2"]
+    assert list(session.objects(cls, "p", limit=2)) == ["p", "pa-1"]
+    assert concoord.exists(session.get(cls, "p"))
+    assert not concoord.exists(session.get(cls, "pa"))
+
+
 def test_asyncio_takes_both_meanings_of_the_keyword(cluster):
     async def main():
         with aio.open(cluster.address) as db:

@@ -132,12 +132,16 @@ class ObjectNames:
         return self._class, after, self._prefix, self._left, self._is_exact
 
     def _advance(self, page: list[tuple[str, str]]) -> None:
-        if not page:
+        names = [name for _, name in page]
+        if self._is_exact:
+            # The replica also returns longer names. The exact one comes first, if it exists.
+            names = [name for name in names if name == self._prefix]
+        if not names:
             self._left = 0
             return
-        self._page.extend(name for _, name in page)
-        self._left -= len(page)
-        self._after = self._page[-1]
+        self._page.extend(names)
+        self._left -= len(names)
+        self._after = names[-1]
 
 
 def class_client(client: Client, cls: object) -> Client:
