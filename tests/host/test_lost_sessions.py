@@ -105,18 +105,28 @@ def test_early_cancellation_is_kept_until_its_take_or_the_end_of_its_session():
         assert worker.apply(by(4, "take", 8, None)) == [Parked()]
 
 
-def test_waiters_of_a_lost_session_are_passed_over_in_version_1():
-    with prepared(MESH, 2, 2, 3, version=1) as worker:
+@pytest.mark.parametrize("of", [SCHEDULE, LIMITER, MESH])
+def test_waiters_of_a_lost_session_are_passed_over_in_version_1(of):
+    with prepared(of, 2, 2, 3, version=1) as worker:
         worker.apply(by(2, LOST))
         assert woken_by_free(worker) == [3]
 
 
-def test_waiters_of_version_1_are_passed_over_after_the_version_is_raised():
-    with prepared(MESH, 2, 2, 3, version=1) as worker:
+@pytest.mark.parametrize("of", [SCHEDULE, LIMITER, MESH])
+def test_waiters_of_version_1_are_passed_over_after_the_version_is_raised(of):
+    with prepared(of, 2, 2, 3, version=1) as worker:
         worker.version = 2
         worker.snapshot()
         worker.apply(by(2, LOST))
         assert woken_by_free(worker) == [3]
+
+
+def test_holder_of_version_1_loses_its_run_after_the_version_is_raised():
+    with prepared(SCHEDULE, 2, version=1) as worker:
+        worker.version = 2
+        worker.snapshot()
+        woken, _ = worker.apply(by(1, LOST))
+        assert (woken.session, woken.outcome["attempt"]) == (2, 2)
 
 
 def test_subclass_with_its_own_hook_still_sees_every_session_end(tmp_path):
