@@ -25,8 +25,9 @@ from concoord.exception import (
     RefusedError,
     TooLargeError,
 )
-from concoord.object import jobpage
+from concoord.object import _migrations
 from concoord.object._joblines import Lines
+from concoord.object._jobterms import Step, Wait
 from concoord.object.jobs import Jobs
 from concoord.object.storedjob import FINISHED, STATES, StoredJob
 from concoord.testing import LocalObjects
@@ -58,22 +59,42 @@ class Expected:
     token: int = 0
     worker: str = ""
     used: int = 0
+    losses: int = 0
     awaited: str | None = None
     result: bytes | None = None
     steps: dict = dataclasses.field(default_factory=dict)
     signals: dict = dataclasses.field(default_factory=dict)
 
+    @property
+    def is_apart(self):
+        is_last = self.used + 1 == TASKS[self.task]["max_attempts"]
+        return self.losses > 1 or (self.losses == 1 and is_last)
+
     def enter(self, state, due=None):
+        if self.state == "running" and state != "ready":
+            self.losses = 0
         self.state, self.due, self.token = state, due, 0
 
-    def fail(self):
-        self.used += 1
+    def fail(self, *, is_lost=False):
+        self.used, losses = self.used + 1, self.losses
         self.enter("dead" if self.used == TASKS[self.task]["max_attempts"] else "ready")
+        self.losses = losses + 1 if is_lost else 0
 
     def resume(self, value):
         if self.awaited:
             self.steps[self.awaited], self.awaited = value, None
         self.enter("ready")
+
+
+def store(queue, job, token, step, value):
+    return queue.store(job, token, [(step, "step", value, 0)], [])
+
+
+def suspend(queue, job, token, step, kind, seconds):
+    """Let a job sleep or wait. Return the signal instead, if that has come."""
+    wait = Wait.of_one(step, "signal" if kind == "wait" else kind, seconds)
+    _, outcome = queue.poll(job, token, [tuple(wait)], 0, True)
+    return outcome and Step(*outcome).result
 
 
 class World:
@@ -100,7 +121,10 @@ class World:
             if delay:
                 self.jobs[name].enter("sleeping", self.now + delay)
 
-    def may_run(self, job):
+    def may_run(self, job, worker):
+        suspects = [it for it in self.held_by(worker) if it.losses]
+        if job.losses and any(job.is_apart or it.is_apart for it in suspects):
+            return False
         running = [it for it in self.jobs.values() if it.state == "running" and it.task == job.task]
         if job.state != "ready" or len(running) == TASKS[job.task]["concurrency"]:
             return False
@@ -111,22 +135,30 @@ class World:
         known = {it: TASKS[it] for it in self.rng.sample(list(TASKS), self.rng.randint(1, 3))}
         self.objects.caller = Caller(session=self.sessions[worker])
         taken = self.queue.take(worker, known, count, 0)
+        # A job whose worker has died may exclude others that the call has chosen already.
+        has_suspect = False
         for each in taken:
             job = self.jobs[each["id"]]
             assert job.task in known
-            assert self.may_run(job)
+            assert self.may_run(job, worker)
             # A job with a key may also wait for one that got the key's slot before it.
             others = [it for it in self.jobs.values() if it.task in known and it.key is None]
-            assert not [it for it in others if self.may_run(it) and it.rank < job.rank]
+            overtaken = [it for it in others if self.may_run(it, worker) and it.rank < job.rank]
+            assert has_suspect or not overtaken
+            has_suspect |= job.losses > 0
             assert each["token"] > self.tokens[-1][1]
-            assert {name: value for name, (_, value) in each["steps"].items()} == job.steps
+            assert {name: value for name, _, value, *_ in each["outcomes"]} == job.steps
             assert decode(each["arguments"]) == ([each["id"]], {})
             limit = TASKS[job.task]["time_limit"]
             job.enter("running", limit and self.now + limit)
             job.token, job.worker = each["token"], worker
             self.tokens.append((each["id"], each["token"]))
-        if len(taken) < count:
-            assert not [it for it in self.jobs.values() if it.task in known and self.may_run(it)]
+        if len(taken) < count and not has_suspect:
+            ready = [it for it in self.jobs.values() if it.task in known and it.state == "ready"]
+            # A job that waits for another worker keeps the slot of its key.
+            kept = {(it.task, it.key) for it in ready if it.key and it.losses}
+            left = [it for it in ready if it.losses or (it.task, it.key) not in kept]
+            assert not [it for it in left if self.may_run(it, worker)]
 
     def report(self):
         name, token = self.rng.choice(self.tokens[-12:])
@@ -135,7 +167,7 @@ class World:
         step, value = self.rng.choice("pqrs"), encode(self.rng.random())
         match self.rng.choice(["step", "step", "finish", "fail", "sleep", "wait"]):
             case "step":
-                assert self.queue.store_step(name, token, step, value, 0) == is_held
+                assert store(self.queue, name, token, step, value) == is_held
                 if is_held:
                     job.steps.setdefault(step, value)
             case "finish":
@@ -149,7 +181,7 @@ class World:
                     job.fail()
             case kind if not is_held or step not in job.steps:
                 seconds = 5 if kind == "sleep" else self.rng.choice([None, 20])
-                signal = self.queue.suspend(name, token, step, kind == "wait", seconds)
+                signal = suspend(self.queue, name, token, step, kind, seconds)
                 assert signal == (job.signals.get(step) if is_held and kind == "wait" else None)
                 if is_held:
                     job.steps[step] = signal
@@ -167,7 +199,7 @@ class World:
         self.objects.end_session()
         self.sessions[worker] = max(self.sessions.values()) + 1
         for job in self.held_by(worker):
-            job.fail()
+            job.fail(is_lost=True)
 
     def hand_back(self):
         worker = self.rng.choice(list(self.sessions))
@@ -186,7 +218,8 @@ class World:
                 getattr(self.queue, method)(name, *arguments)
             return
         is_awaited = job.state == "waiting" and job.awaited in arguments
-        is_known = not arguments or arguments[0] in {**job.steps, **job.signals}
+        known = (job.steps.keys() - {job.awaited}) | job.signals.keys()
+        is_known = not arguments or arguments[0] in known
         is_allowed = {
             "cancel": job.state not in FINISHED,
             "retry": job.state in ("dead", "cancelled"),
@@ -270,9 +303,9 @@ def test_queue_behaves_like_its_model(seed):
 @pytest.mark.long_after(3)
 def test_queue_keeps_its_order_and_its_keys_while_it_is_converted(seed, monkeypatch):
     def upgrade(queue):
-        queue.lines, queue.conversion = Lines(), jobpage.Conversion()
+        queue.lines, queue.conversion = Lines(), _migrations.Conversion()
 
-    monkeypatch.setattr(jobpage, "CONVERTED_MAX", 2)
+    monkeypatch.setattr(_migrations, "CONVERTED_MAX", 2)
     monkeypatch.setattr(Jobs, "upgrade", upgrade, raising=False)
     monkeypatch.setattr(Jobs, "convert", Jobs._convert, raising=False)
     monkeypatch.setattr(concoord, "call_later", lambda *_: 0)
@@ -299,6 +332,24 @@ def test_queue_keeps_its_order_and_its_keys_while_it_is_converted(seed, monkeypa
         elif number > 80 and not any(unfinished.values()):
             break
     assert list(queue.counts()["tasks"]["task"]) == ["done"]
+
+
+LIMITS = {"task": None}
+
+
+@pytest.mark.parametrize(
+    "taker", [LIMITS, ("worker", False, LIMITS), ("worker", LIMITS)], ids=["2.1", "2.2", "3.0"]
+)
+def test_take_that_waits_keeps_its_tasks_in_a_migration(taker, monkeypatch):
+    def upgrade(queue):
+        queue.takers[Command(Client(1, 1), 1, "take")] = 0, taker
+        queue.__concoord_migrate__()
+
+    monkeypatch.setattr(Jobs, "upgrade", upgrade, raising=False)
+    queue = LocalObjects(Jobs).get(Jobs)
+    job = queue.start("task")
+    queue.upgrade()
+    assert queue.show(job)["waits_for"] == "its turn"
 
 
 @pytest.fixture
@@ -363,14 +414,14 @@ def test_backoff_doubles_up_to_its_limit_with_jitter(objects):
 def test_retry_waits_again_for_a_signal_only_if_the_job_died_of_its_time_out(objects, has_gone_on):
     queue = objects.get(Jobs)
     queue.start("task", id="job")
-    queue.suspend("job", take(queue)[0]["token"], "approval", True, 1)
+    suspend(queue, "job", take(queue)[0]["token"], "approval", "wait", 1)
     objects.advance(2)
     token = take(queue)[0]["token"]
     missed = "TimeoutError: the signal 'approval' has not come in time"
     queue.fail("job", token, "OSError: the bank is down" if has_gone_on else missed, "", True)
     assert queue.retry("job")
     assert queue.signal("job", "approval", 1) is not has_gone_on
-    assert ("approval" in take(queue)[0]["steps"]) is has_gone_on
+    assert ("approval" in [name for name, *_ in take(queue)[0]["outcomes"]]) is has_gone_on
 
 
 def test_job_of_a_dead_worker_needs_no_backoff(objects):
@@ -496,7 +547,7 @@ def test_jobs_end_above_a_quota():
     with WorkerProcess("concoord.object.jobs.Jobs") as worker:
         worker.apply(*[("start", ["task"])] * count)
         assert isinstance(call("start", "task").error, QuotaError)
-        assert not call("store_step", "deleted", 1, "step", b"", 0)
+        assert not call("store", "deleted", 1, [("step", "step", b"", 0)], [])
         while taken := call("take", "worker", {"task": POLICY}, 1, 0):
             assert call("finish", taken[0]["id"], taken[0]["token"], b"") is True
         assert len(call("find", "done", None, None, count)["jobs"]) == count
@@ -611,5 +662,5 @@ def test_large_jobs_fit_into_the_reply_of_take(objects):
         queue.start("task", [bytes(2_500_000)], id=name)
     (job,) = queue.take("worker", {"task": POLICY}, 2, 0)
     with pytest.raises(TooLargeError, match="the result of the step 'more' can't be stored"):
-        queue.store_step("a", job["token"], "more", bytes(1 << 20), 0)
+        store(queue, "a", job["token"], "more", bytes(1 << 20))
     assert queue.show("a")["arguments"].endswith(" bytes>")

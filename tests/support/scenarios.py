@@ -212,8 +212,12 @@ class Author:
             rng,
             *(3, lambda: ("start", ("task", [name]), {"id": name, "delay": rng.choice([0, 0.2])})),
             *(3, lambda: ("take", (name, {"task": POLICY}, 2, rng.choice([0, 1])))),
+            # The `Jobs` of release 2.1 has only the first two of these four methods, and the
+            # present one only the others.
             *(2, lambda: ("store_step", (*held, name, encode(name), 0.1))),
             *(1, lambda: ("suspend", (*held, name, False, 0.2))),
+            *(2, lambda: ("store", (*held, [(name, "step", encode(name), int(name), 0.1)], []))),
+            *(1, lambda: ("poll", (*held, [(name, "sleep", 0.2)], int(name), True))),
             *(1, lambda: ("finish", (*held, encode(name)))),
             *(1, lambda: ("fail", (*held, "error", "", False))),
             *(1, lambda: ("wait", (name, 1))),

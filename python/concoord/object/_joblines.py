@@ -93,11 +93,9 @@ class Lines:
         jobs = [job for lane in lanes for job in self._scan(("line", task, *lane), limit)]
         return sorted(jobs, key=lambda it: it.order)[:limit]
 
-    def admits(self, worker: str, lane: Lane, *, is_old: bool) -> bool:
+    def admits(self, worker: str, lane: Lane) -> bool:
         """Return whether a worker may take a job of this lane, beside those that it has."""
-        trust, needs_new_worker = lane
-        if is_old:
-            return not needs_new_worker
+        trust, _ = lane
         if trust == TRUSTED or not self.suspects:
             return True
         return not self._scan(("suspect", worker, *([APART] if trust == SUSPECT else [])), 1)

@@ -23,6 +23,7 @@ from concoord.exception import (
     QuotaError,
     RefusedError,
 )
+from concoord.object import _migrations
 from concoord.object._joblines import LAST, Lines, count
 from concoord.object._jobterms import (
     CANCELLED,
@@ -34,11 +35,8 @@ from concoord.object._jobterms import (
     LOST,
     OF_TASK,
     PRIORITY_MAX,
-    PROTOCOL,
     READY,
     RUNNING,
-    SIGNAL,
-    SLEEP,
     STATES,
     STEPS_MAX,
     TIMED_OUT,
@@ -48,13 +46,12 @@ from concoord.object._jobterms import (
     Move,
     Outcome,
     Place,
-    Step,
     check_concurrency,
     check_name,
     check_number,
     check_policy,
 )
-from concoord.object.jobpage import Conversion, JobPage
+from concoord.object.jobpage import JobPage
 from concoord.object.storedjob import StoredJob
 
 KEEP_SECONDS = 7 * 24 * 3600
@@ -73,8 +70,8 @@ HOLDERS_SHOWN = 10
 REMIND_SECONDS = 0.5
 """How long a worker has for its `take` before the others are told of the job."""
 
-Taker = tuple[str, bool, dict[str, int | None]]
-"""A worker: its name, whether it is of release 2.1, and the limit of each of its tasks."""
+Taker = tuple[str, dict[str, int | None]]
+"""A worker: its name, and the limit of each of its tasks."""
 
 
 class Jobs:
@@ -87,7 +84,7 @@ class Jobs:
         self.keep: float = KEEP_SECONDS
         self.is_paused = False
         self.lines = Lines()
-        self.conversion: Conversion | None = None
+        self.conversion: _migrations.Conversion | None = None
         self.staff = concoord.SortedDict[str, tuple[int, float, tuple[str, ...]]]()
         """For each worker: its call of `call_when_lost`, when it has begun, and its tasks."""
         self.tasks: dict[str, dict[str, int]] = {}
@@ -100,14 +97,8 @@ class Jobs:
         """The sessions that have called `permit_rule`."""
 
     def __concoord_migrate__(self) -> None:
-        """Begin to convert a queue of release 2.1."""
-        old = vars(self)
-        if old.pop("insertions", None) is not None:
-            self.is_paused, self.lines, self.staff = False, Lines(), concoord.SortedDict()
-            self.conversion = Conversion(old.pop("active"), old.pop("resting"))
-            takers = old["takers"].items()
-            self.takers = {call: (timer, ("", True, limits)) for call, (timer, limits) in takers}
-            concoord.call_later(0, "_convert")
+        """Convert a queue that an earlier release has stored."""
+        _migrations.migrate_queue(self)
 
     @concoord.atomic
     def start(
@@ -326,8 +317,8 @@ class Jobs:
             lost = concoord.call_when_lost(concoord.caller().session, "_forget_worker", worker)
             self.staff[worker] = lost, time.time(), tuple(tasks)
         # Workers of one program share the dict, which is then pickled once.
-        limits = next((it for _, (_, _, it) in self.takers.values() if it == limits), limits)
-        taker = worker, not all(PROTOCOL in it for it in tasks.values()), limits
+        limits = next((it for _, (_, it) in self.takers.values() if it == limits), limits)
+        taker = worker, limits
         if not seconds or any(self._lanes(taker, it) for it in limits):
             return self._give(taker, tasks, min(count, TAKEN_MAX))
         timer = concoord.call_later(min(seconds, WAIT_SECONDS_MAX), "_end_take", _concoord_command)
@@ -393,26 +384,6 @@ class Jobs:
                     break
             job.add_children(wait, unfinished)
         return outcomes
-
-    @concoord.atomic
-    def store_step(self, id: str, token: int, name: str, result: bytes, seconds: float) -> bool:
-        """For workers of release 2.1: `store` the result of a step."""
-        try:
-            return _job(id).store_step(token, name, _encoded(result), seconds)
-        except QuotaError:
-            return False
-
-    @concoord.atomic
-    def suspend(
-        self, id: str, token: int, name: str, is_signal: bool, seconds: float | None
-    ) -> bytes | None:
-        """For workers of release 2.1: let a job sleep or wait, or return its signal."""
-        if job := _held(id, token):
-            move = job.suspend(name, SIGNAL if is_signal else SLEEP, seconds)
-            if isinstance(move, bytes):
-                return move
-            self._move(move)
-        return None
 
     @concoord.atomic
     def finish(self, id: str, token: int, result: bytes) -> bool:
@@ -507,14 +478,14 @@ class Jobs:
 
     def _give(self, taker: Taker, policies: dict[str, Any], most: int) -> list[dict[str, Any]]:
         """Begin the first jobs that a worker may take."""
-        worker, is_old, limits = taker
+        worker, limits = taker
         jobs: list[Place] = []
         for task, limit in limits.items():
             room = min(most, self._room(task, limit))
             jobs += self.lines.first(task, self._lanes(taker, task), room)
         taken, size = [], 0
         for job in sorted(jobs, key=lambda it: it.order[1:])[:most]:
-            if size > TAKEN_BYTES_MAX or not self.lines.admits(worker, job.lane, is_old=is_old):
+            if size > TAKEN_BYTES_MAX or not self.lines.admits(worker, job.lane):
                 continue
             policy = check_policy(policies[job.task])
             if job.has_limit_of_task:
@@ -524,7 +495,7 @@ class Jobs:
             if begun and job.has_limit_of_task and self.lines.set_limit(job, policy["per_key"]):
                 self._offer(job.task)
             if begun:
-                taken.append(_for_old_worker(begun[1]) if is_old else begun[1])
+                taken.append(begun[1])
                 size += begun[1]["size"]
         return taken
 
@@ -538,17 +509,15 @@ class Jobs:
             holders = [repr(it.id) for it in self.lines.holders(job, HOLDERS_SHOWN + 1)]
             holders[HOLDERS_SHOWN:] = ["others"] if holders[HOLDERS_SHOWN:] else []
             return f"a slot of the key {job.key!r}, held by {', '.join(holders)}"
-        idle = [it for _, it in self.takers.values() if job.task in it[2]]
+        idle = [it for _, it in self.takers.values() if job.task in it[1]]
         if not idle:
             return f"a worker: no idle one has the task {job.task!r}"
         if any(job.lane in self._lanes(it, job.task) for it in idle):
             return "its turn"
-        limits = [it[job.task] for _, _, it in idle]
+        limits = [it[job.task] for _, it in idle]
         if not any(self._room(job.task, it) for it in limits):
             limit = max(it or 0 for it in limits)
             return f"the limit of the task {job.task!r}: concurrency={limit}"
-        if job.lane[0] == TRUSTED or all(is_old for _, is_old, _ in idle):
-            return "a worker of release 2.2 or later, since it has stored a failure"
         return "a worker without another job whose worker has died"
 
     def _move(self, move: Move | None, event: str | None = None) -> bool:
@@ -595,11 +564,11 @@ class Jobs:
 
     def _lanes(self, taker: Taker, task: str) -> list[Lane]:
         """Return the lanes of a task from which a worker can take a job now."""
-        worker, is_old, limits = taker
+        worker, limits = taker
         if self.is_paused or task not in limits or not self._room(task, limits[task]):
             return []
         lanes = self.lines.lengths.get(task, ())
-        return [it for it in lanes if self.lines.admits(worker, it, is_old=is_old)]
+        return [it for it in lanes if self.lines.admits(worker, it)]
 
     def _offer(self, task: str) -> None:
         """Wake the first worker that may take a job of this task."""
@@ -636,12 +605,6 @@ def _check_start(
         check_number("per_key", per_key, 1, COUNT_MAX)
     if key is not None:
         check_name("the key of a job", key)
-
-
-def _for_old_worker(taken: dict[str, Any]) -> dict[str, Any]:
-    """Return a job as a worker of release 2.1 reads it. Its task has the former names of steps."""
-    steps = [Step(*it) for it in taken.pop("outcomes")]
-    return {**taken, "steps": {it.former_name or it.name: (it.kind, it.result) for it in steps}}
 
 
 def _find(*values: str, **options: Any) -> list[concoord.Row]:

@@ -16,8 +16,7 @@ set. So a higher limit never refuses what a lower one allows.
 Names that end in `_ns`, and the TATs, are nanoseconds of log time, which never runs faster than
 real time.
 
-Clusters store this file and pickles of its classes. So it also runs in workers of release 2.0, and
-keeps the attributes, fields and timer methods of that release.
+Clusters store this file, pickles of its classes, and timers that name its methods.
 """
 
 from __future__ import annotations
@@ -30,6 +29,7 @@ from typing import TYPE_CHECKING
 
 import concoord
 from concoord.exception import BlockingReturn, RateLimitedError
+from concoord.object import _migrations
 
 if TYPE_CHECKING:
     from concoord._host.waits import Command
@@ -116,7 +116,7 @@ class RateLimiter:
 
         if timeout is not None:
             request.timer = concoord.call_later(timeout, "_expire", _concoord_command)
-        request.lost_call = _call_when_lost(_concoord_command.client.session)
+        request.lost_call = _migrations.call_when_lost(_concoord_command.client.session)
         queue = self.queues.setdefault(key, WaitQueue())
         queue.requests[_concoord_command] = request
         queue.cost_ns += request.cost_ns
@@ -162,17 +162,15 @@ class RateLimiter:
         return f"{len(self.tats)} keys, {len(self.keys_of_waiters)} waiting"
 
     def __concoord_migrate__(self) -> None:
-        """Give a basis to the keys that release 2.0 has stored, and watch its waiters."""
-        bases, unknown = getattr(self, "bases", {}), (_now_ns(), UNKNOWN_NS)
-        self.bases = {key: bases.get(key, unknown) for key in self.tats}
-        self._watch_sessions()
+        """Convert a limiter that an earlier release has stored."""
+        _migrations.migrate_limiter(self)
 
     def __concoord_cancelled__(self, command: Command) -> None:
         """Forget a waiter that has stopped waiting. It has used nothing of the limit."""
         self._dispatch(self._remove(command))
 
     def __concoord_lost__(self, session: int) -> None:
-        """Take the place of `call_when_lost` in cluster version 1."""
+        """Serve the objects of release 2.0, which have not called `call_when_lost`."""
         self._lost(session)
 
     __concoord_lost__.replaced_by = "_watch_sessions"  # type: ignore[attr-defined]
@@ -182,7 +180,7 @@ class RateLimiter:
         for command, key in self.keys_of_waiters.items():
             request = self.queues[key].requests[command]
             if request.lost_call is None:
-                request.lost_call = _call_when_lost(command.client.session)
+                request.lost_call = _migrations.call_when_lost(command.client.session)
 
     def _lost(self, session: int) -> None:
         """Forget the waiters of a session."""
@@ -332,14 +330,6 @@ def _limited(key: str | int, wait_ns: int) -> RateLimitedError:
     seconds = wait_ns / NS_PER_SECOND
     limit = "the rate limit" if key == "" else f"the rate limit of {key!r}"
     return RateLimitedError(f"{limit} is reached: try again in {seconds:.3f} s", seconds)
-
-
-def _call_when_lost(session: int) -> int | None:
-    """Let the end of a session call `_lost`. Return None in cluster version 1."""
-    try:
-        return concoord.call_when_lost(session, "_lost", session)
-    except (AttributeError, RuntimeError):
-        return None
 
 
 def _now_ns() -> int:

@@ -22,8 +22,7 @@ backlog, and run before later ones.
 
 Due times are wall clock times, in milliseconds since 1970. `timeout` and `delay` are seconds.
 
-Clusters store this file and pickles of its classes. So it also runs in workers of release 2.0, and
-keeps the attributes, fields and timer methods of that release.
+Clusters store this file, pickles of its classes, and timers that name its methods.
 """
 
 from __future__ import annotations
@@ -34,18 +33,14 @@ import datetime
 import hashlib
 import math
 import time
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import concoord
 from concoord.exception import AccessDeniedError, BlockingReturn, ObjectRemovedError
-from concoord.object import _timetable
+from concoord.object import _migrations, _timetable
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from concoord._waits import Command
-
-    _F = TypeVar("_F", bound=Callable[..., Any])
+    from concoord._host.waits import Command
 
 CHECK_INTERVAL_MS = 10_000
 """How often the object checks the wall clock time while clients wait.
@@ -88,11 +83,6 @@ class Span:
     timetable: _timetable.Timetable | None
     first_ms: int
     until_ms: int
-
-
-def _atomic(method: _F) -> _F:
-    """Mark a method as atomic. Release 2.0 lacks that, and has no jobs either."""
-    return concoord.atomic(method) if hasattr(concoord, "atomic") else method
 
 
 class Schedule:
@@ -167,7 +157,6 @@ class Schedule:
             raise TypeError(message)
         _check_time(first_due_ms, after_ms=0)
         if task is not None:
-            _check_version()
             _check_time(_timetable.after(timetable or {}, first_due_ms), after_ms=first_due_ms)
             try:
                 self._check_planner(task["queue"])
@@ -333,7 +322,7 @@ class Schedule:
         """Describe the state in one line."""
         if self.rule is None:
             return "no rule"
-        due = datetime.datetime.fromtimestamp(self.due_ms / 1000, datetime.timezone.utc)
+        due = datetime.datetime.fromtimestamp(self.due_ms / 1000, datetime.UTC)
         state = f"attempt {self.attempts} is running" if self.holder else "not running"
         if self.task is not None:
             state = f"can't start its job ({self.error})" if self.error else "starts a job"
@@ -346,12 +335,8 @@ class Schedule:
         return {self.holder.session: since_ms / 1000} if self.holder else {}
 
     def __concoord_migrate__(self) -> None:
-        """Add what release 2.0 lacks, and watch the sessions that it has stored."""
-        vars(self).update({**vars(Schedule()), **vars(self)})
-        if self.rule is not None and self.new_rule_due_ms and not self.backlog:
-            self.backlog = [Span(self.rule, None, self.due_ms, self.due_ms)]
-        self._note_first_task()
-        self._watch_sessions()
+        """Convert a schedule that an earlier release has stored."""
+        _migrations.migrate_schedule(self)
 
     def __concoord_cancelled__(self, command: Command) -> None:
         """Forget a waiter that has stopped waiting."""
@@ -359,7 +344,7 @@ class Schedule:
         self._dispatch()
 
     def __concoord_lost__(self, session: int) -> None:
-        """Take the place of `call_when_lost` in cluster version 1."""
+        """Serve the objects of release 2.0, which have not called `call_when_lost`."""
         self._lost(session)
 
     __concoord_lost__.replaced_by = "_watch_sessions"  # type: ignore[attr-defined]
@@ -371,7 +356,7 @@ class Schedule:
         for session in self.lost_calls.keys() - sessions:
             concoord.cancel_later(self.lost_calls.pop(session))
         for session in sorted(sessions - self.lost_calls.keys()):
-            if (number := _call_when_lost(session)) is not None:
+            if (number := _migrations.call_when_lost(session)) is not None:
                 self.lost_calls[session] = number
 
     def _lost(self, session: int) -> None:
@@ -470,11 +455,11 @@ class Schedule:
             delay_ms = min(CHECK_INTERVAL_MS << min(self.failures, 10), RETRY_MS_MAX)
             self.retry_at_ms, self.failures = _now_ms() + delay_ms, self.failures + 1
 
-    @_atomic
+    @concoord.atomic
     def _check_planner(self, queue: str) -> None:
         _queue(queue).check_planner()
 
-    @_atomic
+    @concoord.atomic
     def _start_job(self) -> None:
         """Start the job of the due time, and continue with the next one."""
         span, due_ms, name = self._current_span(), self.due_ms, concoord.object_name()
@@ -507,8 +492,8 @@ class Schedule:
     def _remove_if_unused(self) -> None:
         """Keep a late call from bringing back a schedule that was removed."""
         if self.rule is None and not self.waiters and not self.early_cancellations:
-            # Cluster version 1 can't do this.
-            with contextlib.suppress(AttributeError, RuntimeError):
+            # A restored backup of release 2.0 begins at cluster version 1, which can't do this.
+            with contextlib.suppress(RuntimeError):
                 concoord.remove_self()
 
     def _refusal(self) -> bool | None:
@@ -551,24 +536,7 @@ def _queue(name: str) -> Any:
     # Only a cluster that hosts this class needs to store its source.
     from concoord.object.jobs import Jobs
 
-    # `concoord check` does not see that `_atomic` marks the callers.
-    return concoord.get(Jobs, name)  # concoord: ignore
-
-
-def _call_when_lost(session: int) -> int | None:
-    """Let the end of a session call `_lost`. Return None in cluster version 1."""
-    try:
-        return concoord.call_when_lost(session, "_lost", session)
-    except (AttributeError, RuntimeError):
-        return None
-
-
-def _check_version() -> None:
-    try:
-        concoord.object_name()
-    except (AttributeError, RuntimeError):
-        message = "a rule with a task needs ConCoord 2.1 or later on all replicas"
-        raise RuntimeError(message) from None
+    return concoord.get(Jobs, name)
 
 
 def no_runs_error(name: str) -> RuntimeError:
@@ -581,7 +549,7 @@ def no_runs_error(name: str) -> RuntimeError:
 
 def job_id(name: str, due_ms: int) -> str:
     """Return the id of the job that a schedule starts, as in `report@2027-01-31T03:00:00Z`."""
-    due = datetime.datetime.fromtimestamp(due_ms // 1000, datetime.timezone.utc)
+    due = datetime.datetime.fromtimestamp(due_ms // 1000, datetime.UTC)
     fraction = f".{due_ms % 1000:03}" if due_ms % 1000 else ""
     return f"{name}@{due:%Y-%m-%dT%H:%M:%S}{fraction}Z"
 

@@ -19,6 +19,7 @@ from typing import Any
 
 import concoord
 from concoord.exception import NoSuchJobError, TooLargeError
+from concoord.object import _migrations
 from concoord.object._jobsteps import Steps, preview
 from concoord.object._jobterms import (
     ANY_SIGNAL,
@@ -56,8 +57,8 @@ from concoord.object._jobterms import (
     time_limit,
     too_large,
 )
-from concoord.object.jobpage import convert_job
 
+# The stored source of users may import these names from here.
 __all__ = [
     "FINISHED",
     "STATES",
@@ -132,10 +133,8 @@ class StoredJob:
         """The calls of `Jobs.wait`, each with its timer."""
 
     def __concoord_migrate__(self) -> None:
-        """Convert a job of release 2.1."""
-        if "queue_name" not in vars(self):
-            convert_job(vars(self))
-            self.order = self._order()
+        """Convert a job that an earlier release has stored."""
+        _migrations.migrate_job(self)
 
     @concoord.internal
     def start(self, queue: Any, number: int, delay: float, fields: dict[str, Any]) -> Move | None:
@@ -199,11 +198,6 @@ class StoredJob:
         self.warnings = tuple(dict.fromkeys((*self.warnings, *texts)))[:WARNINGS_MAX]
 
     @concoord.internal
-    def store_step(self, token: int, name: str, result: bytes, seconds: float) -> bool:
-        """Do `store` for a worker of release 2.1."""
-        return self.store(token, name, STEP, result, self.steps.next_number, seconds)
-
-    @concoord.internal
     def poll(self, waits: list[Any], number: int, may_suspend: bool) -> tuple[Move | None, Any]:
         """Do `Jobs.poll`. Return the move of a suspended job, and the outcome of the first wait."""
         steps, asked = self.steps, [Wait(*it).checked() for it in waits]
@@ -222,12 +216,6 @@ class StoredJob:
         self.awaited = tuple(names)
         self.due = min(filter(None, (steps.waits[it]["due"] for it in names)), default=None)
         return move, None
-
-    @concoord.internal
-    def suspend(self, name: str, kind: str, seconds: float | None) -> Move | bytes:
-        """Do `poll` for a worker of release 2.1. That can continue only with a signal."""
-        move, outcome = self.poll([Wait.of_one(name, kind, seconds)], self.steps.next_number, True)
-        return move or (outcome and Step(*outcome).result) or self.hand_back()
 
     @concoord.internal
     def add_parent(self, parent: str, wait: str) -> Outcome:
@@ -486,7 +474,7 @@ class StoredJob:
         self.timers = [] if seconds is None else [concoord.call_later(seconds, timer)]
         self.order, self.awaited = self._order(), ()
         if state == READY:
-            self.lane = self._trust(), bool(self.steps.failures or 0 < self.refusals < REFUSALS_MAX)
+            self.lane = self._trust(), False
         if state in FINISHED:
             self.steps.drop_waits()
             self._tell_parents()
