@@ -4,7 +4,6 @@
 
 import asyncio
 import contextlib
-import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import patch
@@ -16,11 +15,9 @@ from support.waiting import until
 from concoord._jobs import execution
 
 
-@pytest.fixture(autouse=True, params=["strict queue", "default", "2.1"])
-def _strictness(request, jobs, monkeypatch):
+@pytest.fixture(autouse=True, params=["strict queue", "default"])
+def _strictness(request, jobs):
     jobs._strict_steps = request.param == "strict queue"
-    if request.param == "2.1":
-        monkeypatch.setenv("CONCOORD_COMPAT", "2.1")
 
 
 def fail():
@@ -56,9 +53,6 @@ def test_concurrent_step_goes_on_after_a_failure_in_gather(jobs, local):
 
 @pytest.mark.parametrize("form", ["group", "wait_for", "cancel"])
 def test_next_step_warns_if_the_thread_of_a_cancelled_step_still_runs(jobs, local, form):
-    if form == "group" and sys.version_info < (3, 11):
-        pytest.skip("Python has no TaskGroup")
-
     async def task(job):
         def ship():
             has_begun.set()

@@ -83,7 +83,7 @@ def model(cron: str, clock: list[tuple[int, datetime.datetime]]) -> list[int]:
 
 def changes(zone: ZoneInfo, year: int) -> list[int]:
     """Return the hours of a year in which the clocks change."""
-    start = round(datetime.datetime(year, 1, 1, tzinfo=datetime.timezone.utc).timestamp())
+    start = round(datetime.datetime(year, 1, 1, tzinfo=datetime.UTC).timestamp())
     hours = range(start, start + 365 * DAY, HOUR)
     offsets = {hour: datetime.datetime.fromtimestamp(hour, zone).utcoffset() for hour in hours}
     return [a for a, b in itertools.pairwise(hours) if offsets[a] != offsets[b]]
@@ -172,7 +172,7 @@ def test_other_syntax_is_refused_with_advice_before_connecting(cron, message):
 )
 @pytest.mark.long_after(3)
 def test_timetable_has_the_times_that_cronsim_lists(cron):
-    start, rule = datetime.datetime(2027, 5, 12, tzinfo=datetime.timezone.utc), rule_of(cron)
+    start, rule = datetime.datetime(2027, 5, 12, tzinfo=datetime.UTC), rule_of(cron)
     expected = itertools.islice(cronsim.CronSim(cron, start), 150)
     times = [round(each.timestamp() * 1000) for each in (start, *expected)]
     assert [rule.after(each) for each in times[:-1]] == times[1:]

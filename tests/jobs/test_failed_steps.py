@@ -110,7 +110,7 @@ def test_run_begins_no_step_if_an_earlier_asyncio_time_out_does_not_recur(jobs, 
     async def task(job):
         try:
             await asyncio.wait_for(book(job), 60 if effects else 0.1)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             await asyncio.gather(*(job.step(it, effects.append, it) for it in handler))
             raise OSError from None
 
@@ -131,7 +131,7 @@ def test_new_step_waits_for_an_earlier_asyncio_time_out_to_recur(jobs, monkeypat
     async def task(job):
         try:
             await asyncio.wait_for(book(job), 0.1)
-        except asyncio.TimeoutError:
+        except TimeoutError:
             await job.step("cancel", effects.append, "cancel")
         await job.sleep("nap")
 
@@ -290,30 +290,14 @@ def notifying(send):
 def test_job_that_dies_of_a_caught_failure_names_the_remedy(jobs, either):
     send = {"ann": flaky(ConnectionError()), "bob": flaky()}
     handle = deploy(jobs, either(notifying(send))).start()
-    remedy = r"not sent .* 'ann' is stored.*failed_steps=True.*CONCOORD_COMPAT=2.1"
+    remedy = r"not sent .* 'ann' is stored.*failed_steps=True"
     with pytest.raises(JobFailedError, match=remedy):
         handle.result()
     assert (handle.retry(failed_steps=True), handle.result()) == (True, None)
     assert [it.call_count for it in send.values()] == [2, 1]
 
 
-@pytest.mark.parametrize("release", ["2.0", "2.1"])
-@pytest.mark.parametrize("is_stored", [False, True])
-def test_with_compat_2_1_the_next_attempt_runs_a_step_whose_failure_was_caught(
-    jobs, local, either, monkeypatch, release, is_stored
-):
-    send = {"ann": flaky(ConnectionError()), "bob": flaky()}
-    handle = deploy(jobs, either(notifying(send)), backoff=1).start()
-    if is_stored:
-        local.run()
-    monkeypatch.setenv("CONCOORD_COMPAT", release)
-    local.advance(1)
-    assert handle.status() == "done"
-    assert [it.call_count for it in send.values()] == [2, 1]
-
-
-def test_strict_task_keeps_a_caught_failure_with_compat_2_1(jobs, monkeypatch):
-    monkeypatch.setenv("CONCOORD_COMPAT", "2.1")
+def test_strict_task_keeps_a_caught_failure(jobs):
     card = flaky(OSError())
 
     def task(job):
@@ -326,19 +310,25 @@ def test_strict_task_keeps_a_caught_failure_with_compat_2_1(jobs, monkeypatch):
     assert card.call_count == 1
 
 
-@pytest.mark.parametrize("release", ["", "2.1", "2.2"])
-def test_wrong_arguments_fail_the_job_at_once_only_with_compat_2_1(
-    jobs, local, monkeypatch, release
-):
-    monkeypatch.setenv("CONCOORD_COMPAT", release)
+def test_strict_task_declines_a_job_whose_stored_step_it_skips(jobs, local):
+    def code_with(step_name):
+        return lambda job: (job.step(step_name, int), job.sleep("pause", 10))
+
+    handle = deploy(jobs, code_with("card"), strict_steps=True).start()
+    local.advance(1)
+    deploy(jobs, code_with("renamed"), strict_steps=True)
+    local.advance(10)
+    assert "skipped the stored step 'card'" in jobs.show(handle.id)["waits_for"]
+
+
+def test_wrong_arguments_fail_the_job_only_after_other_workers_had_time(jobs, local):
     deploy(jobs, lambda job, one: None, max_attempts=1)
     handle = jobs.start("task", [1, 2])
     local.run()
-    assert (handle.status() == "dead") == (release == "2.1")
+    assert handle.status() == "sleeping"
     while handle.status() != "dead":
         local.advance(300)
-    text = "takes 2 positional arguments" if release == "2.1" else "CONCOORD_COMPAT=2.1"
-    with pytest.raises(JobFailedError, match=f"TypeError: .*{text}"):
+    with pytest.raises(JobFailedError, match="TypeError: the arguments don't fit the task"):
         handle.result()
 
 
@@ -433,9 +423,7 @@ def test_stored_failures_leave_room_in_the_job_for_results(jobs):
     assert "no room for the failure of 'poll'" in jobs.show(handle.id)["warnings"][0]
 
 
-@pytest.mark.parametrize("release", ["2.1", "2.2"])
-def test_step_with_retries_sleeps_between_its_tries(jobs, local, either, monkeypatch, release):
-    monkeypatch.setenv("CONCOORD_COMPAT", release)
+def test_step_with_retries_sleeps_between_its_tries(jobs, local, either):
     card = flaky(OSError(), OSError())
     keys = set()
 

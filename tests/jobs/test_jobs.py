@@ -603,6 +603,23 @@ def test_token_for_one_queue_reaches_its_jobs_and_no_others(cluster, tmp_path):
                 stored._call(method)
 
 
+def test_worker_whose_token_may_not_store_steps_takes_no_job(cluster, tmp_path):
+    token = tmp_path / "token"
+    methods = "take", "finish", "fail", "hand_back"
+    rights = [word for it in methods for word in ("--call", f"Jobs/narrow.{it}")]
+    command = [*CONCOORD, "key", "client", "worker", *rights, "-o", token]
+    subprocess.run(command, check=True, capture_output=True)
+    with (
+        Jobs(cluster.address, name="narrow") as operator,
+        Jobs(f"{cluster.address}?key={token}", name="narrow") as narrow,
+    ):
+        handle = operator.start("task")
+        narrow.task(name="task")(lambda job: job.step("a", int))
+        with pytest.raises(AccessDeniedError, match=r"call Jobs/narrow\.store"):
+            narrow.run_forever()
+        assert operator.show(handle.id)["attempts"] == []
+
+
 def test_upgrade_adds_the_classes_that_jobs_need(tmp_path):
     def upgrade(*words):
         command = [*CONCOORD, "upgrade", "-b", cluster.address, *words]

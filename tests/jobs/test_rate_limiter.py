@@ -6,8 +6,6 @@ import asyncio
 import contextlib
 import itertools
 import pickle
-import re
-import shlex
 import shutil
 import signal
 import subprocess
@@ -22,10 +20,11 @@ from support.frames import WorkerProcess
 from support.paths import CLASSES
 from support.waiting import until
 
+from concoord._client.rate_limits import FRESH_SECONDS
 from concoord.aio import ratelimiter as aio
-from concoord.exception import ConcoordError, NoSuchMethodError, RateLimitedError
+from concoord.exception import ConcoordError, RateLimitedError
 from concoord.object.ratelimiter import SWEEP_SECONDS
-from concoord.proxy.ratelimiter import FRESH_SECONDS, RateLimiter
+from concoord.proxy.ratelimiter import RateLimiter
 from concoord.testing import Cluster
 
 if TYPE_CHECKING:
@@ -234,7 +233,7 @@ def cluster_of_2_0(tmp_path, monkeypatch) -> Iterator[Cluster]:
         yield cluster
 
 
-def test_upgrade_that_the_error_names_keeps_units_waiters_and_timers_of_2_0(cluster_of_2_0):
+def test_upgrade_keeps_units_waiters_and_timers_of_2_0(cluster_of_2_0, tmp_path):
     cluster = cluster_of_2_0
     limiter = RateLimiter(cluster.address, name="api", rate=1, per=HOUR, burst=10)
     for key, cost in ("used", 7), ("raised", 5), ("queue", 10):
@@ -245,14 +244,8 @@ def test_upgrade_that_the_error_names_keeps_units_waiters_and_timers_of_2_0(clus
             waiters.append(threads.submit(limiter.acquire, "queue", cost=cost, timeout=timeout))
             until(lambda: limiter.text().endswith(f"{len(waiters)} waiting"))
 
-        tasks = aio.RateLimiter(session=limiter.session, name="api", rate=1)
-        for method in "refund", "remaining", "reset":
-            with pytest.raises(NoSuchMethodError, match="concoord upgrade"):
-                asyncio.run(getattr(tasks, method)())
-            with pytest.raises(NoSuchMethodError, match=method) as error:
-                getattr(limiter, method)()
-        command = shlex.split(re.search("`concoord (.*)`", str(error.value))[1])
-        subprocess.run([*CONCOORD, *command], check=True)
+        (tmp_path / "ratelimiter.py").unlink()
+        subprocess.run([*CONCOORD, "upgrade", "RateLimiter", "-b", cluster.address], check=True)
 
         assert limiter.remaining("used") == 3
         # The rate of these units is unknown, but they block no more than one burst.

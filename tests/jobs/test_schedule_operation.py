@@ -86,6 +86,18 @@ Schedule({cluster.address!r}, name={name!r}).run_forever(job, max_failures=1)
     assert "is skipped: 2 attempts have failed" in ends[2].stderr
 
 
+def test_run_that_an_asyncio_proxy_loses_counts_as_a_failure(cluster, connect, name):
+    async def die():
+        async with AwaitedSchedule(cluster.address, name=name) as dying:
+            await dying.take()
+
+    successor = connect(every=DAY)
+    cluster.advance(days=1)
+    asyncio.run(die())
+    run = successor.take()
+    assert (run.attempt, run.failures) == (2, 1)
+
+
 @pytest.mark.parametrize("max_failures", [1, 3])
 def test_first_lost_attempt_is_repeated_even_if_it_was_the_last(cluster, connect, max_failures):
     deployed, successor, runs = connect(every=DAY), connect(), []
@@ -331,7 +343,7 @@ def test_asyncio_repeats_a_run_at_its_time_limit_if_the_cluster_is_late(cluster,
             if len(runs) == 1:
                 await asyncio.Event().wait()
             if len(runs) == 2:
-                raise asyncio.TimeoutError
+                raise TimeoutError
             is_done.set()
 
         async with AwaitedSchedule(cluster.address, name=name) as schedule:

@@ -63,7 +63,7 @@ def schedule(cluster, jobs) -> Iterator[Schedule]:
 
 
 def id_of(due: datetime.datetime, name: str = "report") -> str:
-    return f"{name}@{due.astimezone(datetime.timezone.utc):%Y-%m-%dT%H:%M:%SZ}"
+    return f"{name}@{due.astimezone(datetime.UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
 def started(jobs: Jobs, schedule: Schedule, next_due: datetime.datetime) -> list[str]:
@@ -379,8 +379,6 @@ def test_time_in_a_job_or_a_rule_warns_of_its_lost_zone(jobs, schedule):
         schedule.set_rule(cron="0 9 1 * *", task=task, args=[noon])
 
 
-@pytest.mark.parametrize(("release", "per_key"), [("2.2", 1), ("", None)])
-def test_rule_by_name_has_its_key_to_itself_only_as_in_2_2(schedule, monkeypatch, release, per_key):
-    monkeypatch.setenv("CONCOORD_COMPAT", release)
+def test_rule_by_name_leaves_the_limit_of_its_key_to_the_task(schedule):
     schedule.set_rule(every=HOUR, task="report", queue="reports", key="k")
-    assert schedule._call("status")["task"].get("per_key") == per_key
+    assert "per_key" not in schedule._call("status")["task"]

@@ -10,7 +10,7 @@ import concoord
 from concoord._jobs.lease import JobLease
 from concoord._jobs.scheduler import LoopScheduler
 from concoord._jobs.shared_stores import CALLS_MAX, SharedStores
-from concoord.exception import AccessDeniedError, NoSuchMethodError, TooLargeError
+from concoord.exception import AccessDeniedError, TooLargeError
 from concoord.object._jobterms import STEP, Step
 from concoord.proxy.jobs import Jobs
 from concoord.testing import Cluster
@@ -65,7 +65,7 @@ def test_steps_that_wait_for_a_call_share_the_next_one(started):
 
 @pytest.mark.parametrize(
     ("error", "goes_on"),
-    [(TooLargeError, True), (AccessDeniedError, False), (NoSuchMethodError, False)],
+    [(TooLargeError, True), (AccessDeniedError, False)],
 )
 def test_job_makes_its_own_call_after_an_error(started, error, goes_on):
     stores = started(client := Client(error("no")))

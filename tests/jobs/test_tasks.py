@@ -5,7 +5,6 @@
 import asyncio
 import contextlib
 import functools
-import sys
 import urllib.error
 from unittest.mock import Mock
 
@@ -17,7 +16,6 @@ import concoord
 from concoord import Caller, aio
 from concoord._jobs.lease import JobLease
 from concoord.exception import (
-    AccessDeniedError,
     FatalJobError,
     JobCancelledError,
     JobFailedError,
@@ -26,8 +24,6 @@ from concoord.exception import (
 from concoord.object._jobterms import Step
 from concoord.proxy.jobs import Jobs
 from concoord.testing import LocalJobs, LocalObjects
-
-needs_groups = pytest.mark.skipif(sys.version_info < (3, 11), reason="needs TaskGroup")
 
 
 def test_caught_failure_stays_although_the_other_way_fails(jobs):
@@ -131,18 +127,6 @@ def test_step_runs_after_a_result_for_which_the_job_has_no_room(jobs):
     assert release.call_count == 1
 
 
-def test_token_for_the_methods_of_release_2_1_repeats_no_step(jobs, local, monkeypatch):
-    def restricted(method, *args, **kwargs):
-        if method in ("store", "poll"):
-            raise AccessDeniedError(method)
-        return call(method, *args, **kwargs)
-
-    call, card = local._client.call, flaky()
-    monkeypatch.setattr(local._client, "call", restricted)
-    task = deploy(jobs, lambda job: (job.sleep("a"), job.step("card", card), job.sleep("b"))[1])
-    assert (task.start().result(), card.call_count) == ("paid", 1)
-
-
 class Response:
     def __init__(self):
         self.status_code, self.socket = 404, object()
@@ -179,20 +163,6 @@ def test_later_run_gets_the_same_exception(jobs, error, read):
 
     deploy(jobs, task).start().result()
     assert seen == [(True, read(error)), (False, read(error))]
-
-
-def test_worker_of_release_2_1_gets_no_job_with_a_stored_failure(jobs, local):
-    def task(job, divisor):
-        with contextlib.suppress(ZeroDivisionError):
-            job.step("divide", lambda: 1 / divisor)
-        job.sleep("nap", 1)
-
-    defined = deploy(jobs, task)
-    failed, sound = defined.start(0), defined.start(1)
-    local.run()
-    local.objects.advance(2)
-    taken = jobs._call("take", "old", {"task": vars(defined.policy)}, 9, 0)
-    assert ([it["id"] for it in taken], failed.result()) == ([sound.id], None)
 
 
 def charging(keys, name, **options):
@@ -357,7 +327,6 @@ def test_step_beside_a_failed_one_is_stored(jobs):
     assert (deploy(jobs, task).start().result(), slow.call_count) == (["paid", None], 1)
 
 
-@needs_groups
 def test_fatal_error_in_a_group_ends_the_job_and_a_retry_runs_the_whole_group(jobs):
     card = flaky(FatalJobError("card stolen"))
 

@@ -11,8 +11,7 @@ steps again. That is wrong if a later step has *reacted* to such a failure:
 
 If `ship` ran again, the job could refund and ship. So in a strict task, a failure with a reaction
 is *final*: the failure stays stored, and the job is dead if the task raises that failure. Any other
-task runs the step again, and gets a warning. With `CONCOORD_COMPAT=2.2`, so does a task that is
-strict only by its own option.
+task runs the step again, and gets a warning.
 
 The decision has four parts:
 
@@ -160,7 +159,7 @@ class _LaterStep(NamedTuple):
 
 def question(ledger: Ledger, error: BaseException) -> Question | None:
     """Return the question for a trial replay, or None if `judge` can decide without one."""
-    if not ledger.strictness.has_final_failures:
+    if not ledger.strictness.is_strict:
         return None
     causes = failures.causes(error, is_strict=True)
     candidates = _candidates(ledger, causes)
@@ -183,8 +182,8 @@ def question(ledger: Ledger, error: BaseException) -> Question | None:
 
 def judge(ledger: Ledger, error: BaseException, answer: Answer) -> AttemptEnd:
     """Decide which failed steps run again after the task has raised `error`."""
-    may_be_final = ledger.strictness.has_final_failures
-    causes = failures.causes(error, is_strict=ledger.strictness.is_strict)
+    may_be_final = ledger.strictness.is_strict
+    causes = failures.causes(error, is_strict=may_be_final)
     candidates = _candidates(ledger, causes)
     later_steps = list(_later_steps(ledger, candidates))
     reactions = _reactions(later_steps, ledger.strictness, answer if may_be_final else None)
@@ -216,14 +215,12 @@ def judge(ledger: Ledger, error: BaseException, answer: Answer) -> AttemptEnd:
     )
     if not is_fatal and not culprits:
         advice = _advice(ledger, [it for it in failed if it not in retried])
-    if reactions and ledger.strictness in (Strictness.WARNING, Strictness.V2_2):
+    if reactions and not may_be_final:
         failure, reaction = next(iter(reactions.items()))
-        remedy = "With strict_steps=True, the failure is final"
-        if ledger.strictness is Strictness.V2_2:
-            remedy = "Without CONCOORD_COMPAT, the failure is final"
         warning = (
             f"the step {failure.name!r} will run again, although {reaction!r} has begun after its "
-            f"failure, so the job may have the effects of both steps. {remedy}"
+            "failure, so the job may have the effects of both steps. "
+            "With strict_steps=True, the failure is final"
         )
     return AttemptEnd(keys, is_fatal, advice, warning)
 
@@ -233,8 +230,8 @@ def judge_try(ledger: Ledger, step: Try, error: BaseException) -> TryEnd:
     inner = [it for it in ledger.failed if it.is_inside(step)]
     if not inner:
         return TryEnd([])
-    may_be_final = ledger.strictness.has_final_failures
-    candidates = _candidates(ledger, failures.causes(error, is_strict=ledger.strictness.is_strict))
+    may_be_final = ledger.strictness.is_strict
+    candidates = _candidates(ledger, failures.causes(error, is_strict=may_be_final))
     later_steps = list(_later_steps(ledger, candidates)) if may_be_final else []
     retried = _without(candidates, set(_reactions(later_steps, ledger.strictness, None)))
     repeated = [it for it in inner if it in retried]
@@ -476,9 +473,6 @@ def _without(candidates: set[Try], final: set[Try]) -> set[Try]:
 def _advice(ledger: Ledger, kept: list[Try]) -> str | None:
     """Return advice for a task that may have raised because of a caught, still stored failure."""
     names = [it.name for it in kept if not it.is_hidden and not ledger.has_result(it.name)]
-    if not names or ledger.strictness is Strictness.V2_1:
+    if not names:
         return None
-    advice = f"the failure of {names[0]!r} is stored. To run that step again, use {RETRY}"
-    if ledger.strictness is Strictness.WARNING:
-        advice += ", or give the workers CONCOORD_COMPAT=2.1"
-    return advice
+    return f"the failure of {names[0]!r} is stored. To run that step again, use {RETRY}"

@@ -13,11 +13,8 @@ import time
 from typing import Any, Generic, Literal, TypeVar, cast
 
 from concoord._base.duration import Duration, to_seconds
-from concoord._base.ready_made import JOBS
-from concoord._client.upgrade_advice import outdated_class
 from concoord._jobs.run import current
 from concoord._jobs.values import encode_for_job, value_of
-from concoord.exception import NoSuchMethodError
 from concoord.object._jobterms import DONE, FINISHED, WAIT_SECONDS_MAX
 
 State = Literal["ready", "running", "sleeping", "waiting", "done", "dead", "cancelled"]
@@ -34,7 +31,6 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
     _call: Any
     _client: Any
     _awaited_result: Any
-    _retry_failed_steps: Any
 
     def find(
         self,
@@ -100,16 +96,6 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
         """
         return cast("Nothing", self._call("keep_finished", to_seconds("seconds", seconds)))
 
-    async def _call_new(self, method: str, *args: Any) -> Any:
-        """Call a method that older classes `Jobs` lack.
-
-        If it is missing, the error names the upgrade.
-        """
-        try:
-            return await self._awaited_result(self._call(method, *args))
-        except NoSuchMethodError as error:
-            raise outdated_class(self._client, JOBS, error) from None
-
 
 class BaseHandle(Generic[Changed]):
     """Refers to a job. Its methods raise `NoSuchJobError` if the job does not exist."""
@@ -163,9 +149,7 @@ class BaseHandle(Generic[Changed]):
         Returns:
             False if the job is neither dead nor cancelled, and otherwise True.
         """
-        if failed_steps:
-            return cast("Changed", self._jobs._retry_failed_steps(self.id))  # noqa: SLF001 - of this module
-        return self._call("retry")
+        return self._call("retry_failed_steps" if failed_steps else "retry")
 
     def delete(self) -> Changed:
         """Delete a job that is done, dead or cancelled.

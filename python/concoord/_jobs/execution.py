@@ -20,7 +20,7 @@ from concoord._jobs.attempt_end import Answer
 from concoord._jobs.fit import MisfitError, check_binding, read_arguments
 from concoord._jobs.job import AsyncJob, BaseJob, Job
 from concoord._jobs.lease import Phase, log
-from concoord._jobs.ledger import RUNS_AGAIN, Strictness
+from concoord._jobs.ledger import RUNS_AGAIN
 from concoord._jobs.run import Run, current
 from concoord._jobs.scheduler import LoopScheduler
 from concoord._jobs.trial_replay import TrialReplay
@@ -95,9 +95,8 @@ async def _call_in_loop(task: BaseTask, run: Run) -> Outcome:
 def _around(task: BaseTask, run: Run, job: BaseJob) -> Iterator[Callable[[], Any]]:
     """Decode the job's arguments, enter the hooks, and yield a function that calls the task."""
     taken = run.lease.taken
-    is_of_2_1 = run.ledger.strictness is Strictness.V2_1
     with dropped_values.collecting() as dropped:
-        args, kwargs = read_arguments(None if is_of_2_1 else task, taken["arguments"])
+        args, kwargs = read_arguments(task, taken["arguments"])
     for text in dropped:
         run.object_to(text)
     facts = {
@@ -124,7 +123,7 @@ def _around(task: BaseTask, run: Run, job: BaseJob) -> Iterator[Callable[[], Any
             if isinstance(run, TrialReplay):
                 raise run.lease.interruption() from None
             raised = error
-            if isinstance(error, TypeError) and not is_of_2_1:
+            if isinstance(error, TypeError):
                 check_binding(task, args, kwargs)
             raise
     # A hook may have swallowed the task's exception. The job must fail anyway.
@@ -153,7 +152,7 @@ async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseExceptio
     try:
         ending = await asyncio.shield(main())
         if run.is_working:
-            with contextlib.suppress(asyncio.TimeoutError):
+            with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(run.let_steps_end(), ORPHAN_SECONDS)
         if run.is_working:
             run.losers.cancel_all()
@@ -204,17 +203,12 @@ async def _object(run: Run, outcome: Outcome) -> None:
 
     Usually the job is left to other workers.
     """
-    strictness = run.ledger.strictness
     text = run.objection.text if run.objection else str(outcome)
     if run.objection and run.objection.is_in_step:
         # Declining would offer the job again and again, and each run would call the step's function
         # before it notices the problem. So the job fails for good.
         await _fail(run, FatalJobError(f"{text}. Change the task, and retry the job"))
-    elif strictness is Strictness.V2_1:
-        await _fail(run, TypeError(outcome.details if isinstance(outcome, MisfitError) else text))
     else:
-        if isinstance(outcome, MisfitError) and strictness is Strictness.WARNING:
-            text += " (with CONCOORD_COMPAT=2.1, workers fail such a job at once)"
         await _flush(run)
         log.warning("%r is left to other workers: %s", run.lease, text)
         await run.lease.decline(failures.sendable(text))
@@ -246,7 +240,7 @@ async def _fail(run: Run, error: BaseException, call_task: CallTask | None = Non
     advice = failures.missing_part_advice(partial.name) if partial else end.advice
     if end.warning:
         run.warn(end.warning)
-    if call_task and run.ledger.strictness.has_final_failures:
+    if call_task and run.is_strict:
         _warn_of(run, attempt_end.passed_over(run.ledger, answer.reached))
     await _flush(run)
     leaves = failures.leaves(error)
@@ -274,8 +268,7 @@ async def _run_again(run: Run, failure: Step) -> None:
         await run.flush()
         async with run.lease.scheduler.lock:
             await run.lease.store([failure._replace(note=f"{RUNS_AGAIN}{failure.note}")], [])
-            if not run.lease.has_old_class:
-                await run.lease.poll([pause], number, may_suspend=True)
+            await run.lease.poll([pause], number, may_suspend=True)
 
 
 async def _flush(run: Run) -> None:

@@ -9,7 +9,6 @@ task gets when it uses more of such a part than was stored.
 from __future__ import annotations
 
 import asyncio
-import builtins
 import contextlib
 import dis
 import reprlib
@@ -35,8 +34,6 @@ DEPTH_MAX = 4
 
 MISUSES = AttributeError, TypeError, LookupError, ValueError
 """The exceptions that code typically raises when it gets a string in place of another object."""
-
-GROUP: Any = getattr(builtins, "BaseExceptionGroup", ())
 
 
 def dump(error: BaseException) -> bytes:
@@ -164,7 +161,7 @@ def chain(error: BaseException) -> list[BaseException]:
 
 
 def _members(error: Any) -> Any:
-    return error.exceptions if isinstance(error, GROUP) else ()
+    return error.exceptions if isinstance(error, BaseExceptionGroup) else ()
 
 
 def _dump_error(error: BaseException, depth: int) -> tuple[Any, ...]:

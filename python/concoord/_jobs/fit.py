@@ -15,7 +15,6 @@ from concoord._client.proxy import Proxy
 from concoord._jobs.tasks import DEFINED, BaseTask
 from concoord._jobs.values import read_stored
 from concoord._values import dropped_values
-from concoord.exception import NoSuchMethodError
 from concoord.object._jobterms import READY, RUNNING, SLEEPING, WAITING
 
 if TYPE_CHECKING:
@@ -31,11 +30,6 @@ class MisfitError(Exception):
 
     The message omits the job's values, so jobs can be grouped by it.
     """
-
-    def __init__(self, message: str, value: object = None) -> None:
-        """Take the value that does not fit, if there is one."""
-        super().__init__(message)
-        self.details = message if value is None else f"{message}: {value!r:.300}"
 
 
 class Misfit(NamedTuple):
@@ -94,8 +88,6 @@ def unfit_jobs(session: Session, limit: int = CHECKED_MAX) -> Report:
                     found[job["task"], reason].append(job["id"])
                 if not tasks:
                     gaps.add("to check the parameters of its tasks, name their module in --tasks")
-                if "arguments" not in job:
-                    gaps.add("its values can be checked only after `concoord upgrade Jobs`")
             if next(jobs, None):
                 gaps.add(f"only its first {limit:,} jobs are checked")
         report.misfits.extend(Misfit(name, *it, len(ids), ids[0]) for it, ids in found.items())
@@ -110,10 +102,7 @@ class _Queue(Proxy):
         for state in READY, RUNNING, SLEEPING, WAITING:
             after = None
             while True:
-                try:
-                    page = self._call("contents", state, after=after)
-                except NoSuchMethodError:
-                    page = self._call("find", state, after=after)
+                page = self._call("contents", state, after=after)
                 yield from page["jobs"]
                 if (after := page["next"]) is None:
                     break
@@ -124,11 +113,10 @@ def _reason(job: dict[str, Any], tasks: dict[str, BaseTask]) -> str | None:
     if tasks and task is None:
         return "the queue has no such task"
     try:
-        if "arguments" in job:
-            arguments = read_arguments(None, job["arguments"])
-            if task:
-                check_binding(task, *arguments)
-        for value in job.get("values", ()):
+        arguments = read_arguments(None, job["arguments"])
+        if task:
+            check_binding(task, *arguments)
+        for value in job["values"]:
             _read("a signal or the result of a step", value)
     except MisfitError as error:
         return str(error)
@@ -141,5 +129,5 @@ def _read(what: str, encoded: bytes) -> Any:
     except Exception as error:
         raise MisfitError(f"{what} can't be read: {type(error).__name__}") from error
     if misfit is not None:
-        raise MisfitError(f"{what} no longer fits the class {misfit.__concoord_class__}", misfit)
+        raise MisfitError(f"{what} no longer fits the class {misfit.__concoord_class__}")
     return value

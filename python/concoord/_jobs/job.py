@@ -122,7 +122,6 @@ class BaseJob:
         return self._run.wait(Wait(name, SLEEP, seconds, former_name=former_name))
 
     def _wait_for_any(self, name: str, signals: Iterable[str], timeout: float | None) -> Pending:
-        self._run.lease.require_new_class("job.wait_for_any")
         if isinstance(signals, str) or not (names := tuple(signals)):
             raise TypeError("signals must be a list with at least one name")
         return self._run.wait(Wait(name, ANY_SIGNAL, timeout, names))
@@ -130,7 +129,6 @@ class BaseJob:
     def _results_of(
         self, name: str, handles: Iterable[Any], *, return_exceptions: bool = False
     ) -> Pending:
-        self._run.lease.require_new_class("job.result_of")
         if isinstance(handles, str):
             raise TypeError("handles must be a list: for one job, use result_of")
         ids = [self._id_of(it) for it in handles]

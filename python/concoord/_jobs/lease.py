@@ -1,25 +1,17 @@
-"""A worker's lease on a job: whether the worker still has the job, and its calls about that job.
-
-A cluster may still store the class `Jobs` of release 2.1, which has fewer methods. This module
-calls it the *old class*, and is the only module that adapts calls to it.
-"""
+"""A worker's lease on a job: whether the worker still has the job, and its calls about that job."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import enum
 import logging
 from typing import TYPE_CHECKING, Any
 
 from concoord._base.block import outside_of_block
-from concoord._base.ready_made import JOBS
 from concoord._client import loop_calls
-from concoord._client.upgrade_advice import outdated_class
 from concoord._concoord import Client
 from concoord._jobs.scheduler import LoopScheduler, ThreadScheduler
 from concoord.exception import (
-    AccessDeniedError,
     CallCancelledError,
     CallTimeoutError,
     FatalJobError,
@@ -30,10 +22,9 @@ from concoord.exception import (
     TooLargeError,
     UnreachableError,
 )
-from concoord.object._jobterms import SIGNAL, SLEEP, STEP, Step
+from concoord.object._jobterms import Step
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
     from concurrent.futures import Future
 
     from concoord._jobs.shared_stores import SharedStores
@@ -78,7 +69,6 @@ class JobLease:
         """Hold the job `taken`. `client` is a `Client`, or the stand-in of `LocalJobs`."""
         self.client, self.taken = client, taken
         self.scheduler: ThreadScheduler | LoopScheduler = ThreadScheduler()
-        self.has_old_class = "outcomes" not in taken
         self.is_lost = False
         self._session = client.health()[2]
         self._reached = [Phase.WORKING]
@@ -120,33 +110,18 @@ class JobLease:
         """Return the exception that ends the task."""
         return JobInterrupted(f"{self!r} is no longer with this worker")
 
-    def require_new_class(self, feature: str) -> None:
-        """If the cluster stores the old class, raise an error that says how to upgrade it."""
-        if self.has_old_class:
-            raise outdated_class(self.client, JOBS, f"{feature} can't be used")
-
     def stored(self) -> list[Step]:
         """Return the outcomes of earlier runs."""
-        if not self.has_old_class:
-            return [Step(*it) for it in self.taken["outcomes"]]
-        steps = enumerate(self.taken["steps"].items())
-        return [Step(name, kind, result, number) for number, (name, (kind, result)) in steps]
+        return [Step(*it) for it in self.taken["outcomes"]]
 
     async def store(self, steps: list[Step], warnings: list[str]) -> None:
-        """Store outcomes and warnings. The old class takes only results."""
-        if not self.has_old_class:
-            if not warnings and await self._store_with_others(steps):
-                return
-            with self._if_allowed():
-                await self._demand("store", list(map(tuple, steps)), warnings)
-                return
-        for it in steps:
-            if it.kind == STEP:
-                await self._demand("store_step", it.former_name or it.name, it.result, it.seconds)
+        """Store outcomes and warnings."""
+        if warnings or not await self._store_with_others(steps):
+            await self._demand("store", list(map(tuple, steps)), warnings)
 
     async def _store_with_others(self, stored: list[Step] | bytes) -> bool:
         await self._await_shared(self._last_shared)
-        if self._shared is None or self.has_old_class or self.phase is Phase.LEFT:
+        if self._shared is None or self.phase is Phase.LEFT:
             return False
         self._last_shared = self._shared.submit(self.taken["id"], self.taken["token"], stored)
         return await self._await_shared(self._last_shared)
@@ -166,18 +141,9 @@ class JobLease:
         """Return the outcome of the first wait, or None if that wait is not over.
 
         With `may_suspend`, the queue may take the job off this worker instead, which raises
-        `JobInterrupted`. The old class is told only about the first wait.
+        `JobInterrupted`.
         """
-        own, is_held, outcome = waits[0], True, None
-        if not self.has_old_class:
-            sent = list(map(tuple, waits))
-            with self._if_allowed():
-                is_held, outcome = await self._call("poll", sent, number, may_suspend)
-        if self.has_old_class and may_suspend:
-            if own.kind not in (SLEEP, SIGNAL):
-                raise AccessDeniedError("this wait needs a token that allows Jobs.poll")
-            value = await self._call("suspend", own.name, own.kind == SIGNAL, own.seconds)
-            is_held, outcome = value is not None, (own.name, SIGNAL, value, number)
+        is_held, outcome = await self._call("poll", list(map(tuple, waits)), number, may_suspend)
         if not is_held:
             self.enter(Phase.LEFT)
             raise self.interruption()
@@ -201,26 +167,11 @@ class JobLease:
         self, error: str, traceback: str, retried: list[StepKey], *, is_fatal: bool
     ) -> None:
         """End the attempt."""
-        await self._leave(
-            "fail", error, traceback, is_fatal, *([retried] if "outcomes" in self.taken else [])
-        )
+        await self._leave("fail", error, traceback, is_fatal, retried)
 
     async def decline(self, objection: str) -> None:
-        """Leave the job to other workers. With the old class, that costs an attempt."""
-        if not self.has_old_class:
-            with self._if_allowed():
-                await self._leave("decline", objection)
-                return
-        await self.fail(f"TypeError: {objection}", "", [], is_fatal=False)
-
-    @contextlib.contextmanager
-    def _if_allowed(self) -> Iterator[None]:
-        """Fall back to the methods of release 2.1 if the access token allows no others."""
-        try:
-            yield
-        except AccessDeniedError as error:
-            log.warning("%r stores no caught failure, as in release 2.1: %s", self, error)
-            self.has_old_class = True
+        """Leave the job to other workers."""
+        await self._leave("decline", objection)
 
     async def _leave(self, method: str, *args: Any) -> None:
         async with self.scheduler.lock:

@@ -89,22 +89,13 @@ class Strictness(enum.Enum):
 
     In doubt, a step runs again, and the job gets a warning.
     """
-    V2_2 = enum.auto()
-    """Only the task has `strict_steps`. As in release 2.2, no failure is final."""
     WARNING = enum.auto()
     """The task is not strict. Failed steps may always run again, and a skipped step only warns."""
-    V2_1 = enum.auto()
-    """As in release 2.1, plain failures are not stored or replayed, and no job is declined."""
 
     @property
     def is_strict(self) -> bool:
-        """Whether the task has `strict_steps`."""
-        return self.has_final_failures or self is Strictness.V2_2
-
-    @property
-    def has_final_failures(self) -> bool:
         """Whether a failure stays stored once a later step has reacted to it."""
-        return self in (Strictness.STRICT_QUEUE, Strictness.STRICT_TASK)
+        return self is not Strictness.WARNING
 
 
 class Role(enum.Enum):
@@ -115,7 +106,7 @@ class Role(enum.Enum):
     DURABLE = enum.auto()
     """The task, through `job.race`, `job.timeout` or `job.step_with`.
 
-    These methods need their failures stored, even in jobs that don't store plain failures.
+    These methods need their failures stored, even if the job has no room for plain failures.
     Plain failures are the failures of `job.step`, of sleeps and of waits.
     """
     IMPLIED = enum.auto()
@@ -334,8 +325,7 @@ class Ledger:
             step = Step(of.name, FAILURE, failures.dump(ending), *facts, of.nth, note)
         of.outcome = self._outcomes[step.key] = step
         of.is_new = True
-        drops_failure = self.strictness is Strictness.V2_1 or self.is_full
-        if step.failed_try is None or of.role is not Role.PLAIN or not drops_failure:
+        if step.failed_try is None or of.role is not Role.PLAIN or not self.is_full:
             self.unsent.append(step)
             self._failure_bytes += _failure_bytes(step)
         return step
@@ -483,9 +473,7 @@ class Ledger:
             self._outcomes[step._replace(name=step.former_name).key] = step
 
     def _find(self, of: Try) -> Step | None:
-        keys: list[StepKey] = list(of.names)
-        if self.strictness is not Strictness.V2_1 or of.role is not Role.PLAIN:
-            keys[:0] = [(it, of.nth) for it in of.names]
+        keys: list[StepKey] = [*((it, of.nth) for it in of.names), *of.names]
         found = (self._outcomes[it] for it in keys if it in self._outcomes)
         return next((it for it in found if not self._runs_again(it)), None)
 

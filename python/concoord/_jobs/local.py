@@ -19,8 +19,7 @@ from concoord.object.jobs import Jobs
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-    from typing_extensions import Self
+    from typing import Self
 
     from concoord._jobs.run import Run
     from concoord._jobs.tasks import BaseTask, Registry

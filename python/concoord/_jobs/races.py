@@ -82,7 +82,6 @@ class _Contest:
                     each.close()
 
     def _check(self) -> None:
-        self._run.lease.require_new_class("job.race" if self._seconds is None else "job.timeout")
         if not 0 < len(self._entries) <= BRANCHES_MAX:
             raise TypeError(f"a race needs 1 to {BRANCHES_MAX} branches, as keyword arguments")
         for each in self._entries.values():

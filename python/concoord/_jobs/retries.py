@@ -50,7 +50,6 @@ class Retries:
         role = Role.DURABLE
         used = 0
         while True:
-            run.lease.require_new_class("job.step_with")
             step = await run.begin(name, STEP, former_name, role)
             step.function = call_stacks.identity(function)
             ending = await run.perform(step, lambda it: run.work(it, function))

@@ -380,7 +380,7 @@ class Run:
             # that. The stored result is how long the earlier run had taken until the cancellation.
             # If no cancellation comes within that time, the code has probably changed.
             await scheduler.sleep(float(stored.result or 0) + POLL_SECONDS)
-            return asyncio.TimeoutError(f"the step {stored.name!r} was cancelled in an earlier run")
+            return TimeoutError(f"the step {stored.name!r} was cancelled in an earlier run")
         last_end = self.ledger.last_end
         with scheduler.ticket(stored.number) as ticket:
             try:

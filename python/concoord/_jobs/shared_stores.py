@@ -15,7 +15,7 @@ import time
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord.exception import AccessDeniedError, NoSuchMethodError
+from concoord.exception import AccessDeniedError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -26,7 +26,7 @@ CALLS_MAX = 2
 """This many combined calls may be under way. Steps that end meanwhile share the next call."""
 
 PAUSE_SECONDS = 600
-"""No calls are combined for this long if the token or the stored class lacks `store_all`."""
+"""No calls are combined for this long if the access token does not allow `store_all`."""
 
 JOBS_MAX = 100
 """One combined call stores the outcomes of at most this many jobs."""
@@ -100,7 +100,7 @@ class SharedStores:
     def _send(self, requests: list[_Request]) -> list[bool]:
         try:
             return list(self._client.call("store_all", [it.fields for it in requests]))
-        except (AccessDeniedError, NoSuchMethodError) as error:
+        except AccessDeniedError as error:
             log.info("each job stores its steps with a call of its own: %s", error)
             self._paused_until = time.monotonic() + PAUSE_SECONDS
         except Exception as error:

@@ -9,9 +9,8 @@ import hashlib
 import inspect
 import uuid
 import weakref
-from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar, TypeVarTuple
 
-from concoord._base.compat import Compat, follows_2_2
 from concoord._base.duration import Duration, to_seconds
 from concoord._base.interface import signature_of
 from concoord._client import tracing
@@ -20,7 +19,6 @@ from concoord._jobs.run import Run, current
 from concoord._jobs.values import encode_for_job
 from concoord.object._jobterms import (
     COUNT_MAX,
-    PROTOCOL,
     check_concurrency,
     check_name,
     check_number,
@@ -30,18 +28,16 @@ from concoord.object._jobterms import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from typing_extensions import TypeVarTuple, Unpack
-
     from concoord._concoord import Client
     from concoord._jobs.lease import JobLease
 
     Ts = TypeVarTuple("Ts")
     R_co = TypeVar("R_co", covariant=True)
 
-    class Positional(Protocol[Unpack[Ts], R_co]):
+    class Positional(Protocol[*Ts, R_co]):
         """A task that can be started with these positional arguments."""
 
-        def _signature(self, *args: Unpack[Ts]) -> R_co: ...
+        def _signature(self, *args: *Ts) -> R_co: ...
 
 
 Hook = TypeVar("Hook", bound="Callable[[Any], object]")
@@ -129,18 +125,14 @@ class BaseTask:
 
     def offer(self) -> dict[str, Any]:
         """Return what a worker tells the queue about the task."""
-        return {**vars(self.policy), "per_key": self.per_key, PROTOCOL: 2}
+        return {**vars(self.policy), "per_key": self.per_key}
 
     def _new_run(self, lease: JobLease) -> Run:
         """Prepare to run a job of this task."""
         if self.strict_steps and self._jobs._strict_steps:  # noqa: SLF001 - of this module
             strictness = Strictness.STRICT_QUEUE
         elif self.strict_steps:
-            # Release 2.3 keeps a task strict with CONCOORD_COMPAT=2.1, so only this value counts.
-            is_2_2 = Compat.from_env() is Compat.V2_2
-            strictness = Strictness.V2_2 if is_2_2 else Strictness.STRICT_TASK
-        elif Compat.from_env().includes(Compat.V2_1):
-            strictness = Strictness.V2_1
+            strictness = Strictness.STRICT_TASK
         else:
             strictness = Strictness.WARNING
         return Run(lease, strictness, self.policy.time_limit)
@@ -239,8 +231,6 @@ def start_arguments(
         arguments["delay"] = to_seconds("delay", options["delay"])
     if per_key is not None:
         arguments["per_key"] = per_key
-    elif follows_2_2():
-        arguments["per_key"] = 1
     facts = {"trace": tracing.context()}
     if given is not None and (run := current.get()) and run.is_in_step:
         # The new job's step keys derive from this origin. The same id may later be used for another
@@ -248,7 +238,6 @@ def start_arguments(
         job = hashlib.sha256(repr((given, task, encoded)).encode()).hexdigest()
         facts["origin"] = f"step {run.step_key()} {job}"
     if any(facts.values()):
-        # The class `Jobs` of an earlier release would refuse a new argument. But it ignores
-        # `kwargs` when `encoded` is given, so these facts are sent there.
+        # Beside `encoded`, `Jobs.start` reads these facts from `kwargs`.
         arguments["kwargs"] = {name: it for name, it in facts.items() if it}
     return arguments

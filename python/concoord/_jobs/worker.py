@@ -25,10 +25,8 @@ from concurrent import futures
 from typing import TYPE_CHECKING, Any
 
 from concoord._base.duration import Duration, to_seconds
-from concoord._base.ready_made import JOBS
 from concoord._client.background import send_in_background
 from concoord._client.loop_calls import call
-from concoord._client.upgrade_advice import outdated_class
 from concoord._jobs import django_connections, execution, step_threads
 from concoord._jobs.lease import PASSING, RETRY_SECONDS, JobLease, Phase, log
 from concoord._jobs.scheduler import LoopScheduler
@@ -81,11 +79,8 @@ class Worker:
         self._name = f"{socket.gethostname()}:{os.getpid()}:{secrets.token_hex(4)}"
         self._running: dict[asyncio.Future[None], Run] = {}
         self._limits: dict[Run, asyncio.TimerHandle] = {}
-        self._warned: set[str | None] = set()
-        """The tasks whose `per_key` has caused a warning.
-
-        None stands for the warning that the stored class `Jobs` is from release 2.1.
-        """
+        self._warned: set[str] = set()
+        """The tasks whose `per_key` has caused a warning."""
         self._threads = Threads()
         self._stores = SharedStores(self._client, lambda: len(self._running))
         self._has_room = asyncio.Event()
@@ -188,7 +183,7 @@ class Worker:
             self._log_hand_back(await asyncio.wait_for(self._call("hand_back"), HAND_BACK_SECONDS))
         except ClosedError:
             pass
-        except (ConcoordError, asyncio.TimeoutError, asyncio.CancelledError) as error:
+        except (TimeoutError, ConcoordError, asyncio.CancelledError) as error:
             # The session may outlive this worker, and would then hold its jobs.
             log.warning("the worker of %r will hand back later: %r", self._client.name, error)
             send_in_background(self._client, "hand_back", self._name)
@@ -201,12 +196,16 @@ class Worker:
 
     async def _take_forever(self) -> None:
         policies = {name: task.offer() for name, task in self._tasks.items()}
-        is_unsure = False
+        is_unsure = may_store = False
         while True:
             while (room := self._room()) <= 0:
                 self._has_room.clear()
                 await self._has_room.wait()
             try:
+                if not may_store:
+                    # A worker whose access token lacks this right would run steps, and lose their
+                    # outcomes. So it first stores no step of no job, and stops if that is refused.
+                    may_store = await call(self._client, "store", ("", 0, [], []), {})
                 if is_unsure:
                     await self._keep_only_running()
                     is_unsure = False
@@ -234,7 +233,7 @@ class Worker:
             if any(it.blocked_by for it in self._running.values()):
                 self._has_room.set()
             runs = earlier.intersection(self._running.values())
-            if all(it.lease.has_old_class for it in runs):
+            if not runs:
                 continue
             # If this call fails, a lost job notices its loss later, when it next stores something.
             with contextlib.suppress(ConcoordError):
@@ -288,10 +287,6 @@ class Worker:
             self._warned.add(task.name)
             text = "%r was started with per_key=%d, so per_key=%d of its task does not apply to it"
             log.warning(text, run.lease, per_key, task.per_key)
-        if run.lease.has_old_class and None not in self._warned:
-            self._warned.add(None)
-            problem = "jobs run by the rules of release 2.1, which stores no caught failure"
-            log.warning("%s", outdated_class(self._client, JOBS, problem))
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work)

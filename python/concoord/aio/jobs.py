@@ -29,8 +29,7 @@ from concoord._jobs.worker import CONCURRENCY, GRACE_SECONDS, Worker, logged
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
-
-    from typing_extensions import Unpack
+    from typing import Unpack
 
     from concoord._base.duration import Duration
     from concoord._client.session import Session
@@ -98,7 +97,7 @@ class Task(tasks.BaseTask, Generic[P, R]):
     ) -> Handle[T]: ...
     @overload
     async def start(
-        self: Positional[Unpack[Ts], T], *args: Unpack[Ts], **options: Unpack[StartOptions]
+        self: Positional[*Ts, T], *args: *Ts, **options: Unpack[StartOptions]
     ) -> Handle[T]: ...
     async def start(self: Any, *args: Any, **kwargs: Any) -> Any:  # type: ignore[misc]
         """Start a job with these arguments and options, as `Task.start` does."""
@@ -198,18 +197,15 @@ class Jobs(
 
     async def pause(self) -> bool:
         """Give no further job to workers. Return False if the queue was paused already."""
-        return cast("bool", await self._call_new("pause"))
+        return cast("bool", await self._call("pause"))
 
     async def resume(self) -> bool:
         """End a pause. Return False if there was none."""
-        return cast("bool", await self._call_new("resume"))
+        return cast("bool", await self._call("resume"))
 
     async def workers(self) -> list[dict[str, Any]]:
         """Return the workers, each with its tasks and the number of its jobs."""
-        return cast("list[dict[str, Any]]", await self._call_new("workers"))
-
-    def _retry_failed_steps(self, id: str) -> Any:
-        return self._call_new("retry_failed_steps", id)
+        return cast("list[dict[str, Any]]", await self._call("workers"))
 
     async def run_forever(
         self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS

@@ -10,7 +10,7 @@ from concoord._client.aio import Proxy
 from concoord.object.ratelimiter import check_limit
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from concoord._client.session import Session
     from concoord._concoord import Client
@@ -62,16 +62,16 @@ class RateLimiter(Proxy):
 
     async def refund(self, key: str | int = "", *, cost: int = 1) -> None:
         """Give back `cost` units that `key` has acquired and not needed. `cost` may be 0."""
-        await rate_limits.call_newer(self, "refund", key, cost=cost, **self._limit)
+        await self._call("refund", key, cost=cost, **self._limit)
 
     async def remaining(self, key: str | int = "") -> int:
         """Return how many units `key` can get without waiting. It is 0 while callers wait."""
-        units: int = await rate_limits.call_newer(self, "remaining", key, **self._limit)
+        units: int = await self._call("remaining", key, **self._limit)
         return units
 
     async def reset(self, key: str | int = "") -> None:
         """Forget the units that `key` has used, so that its whole burst is available."""
-        await rate_limits.call_newer(self, "reset", key)
+        await self._call("reset", key)
 
     def _guarded_copy(self, holder: Client, token: int) -> Self:
         guarded = super()._guarded_copy(holder, token)

@@ -25,8 +25,7 @@ from concoord._jobs.schedules.rules import Rule, StoredRule, read_rule
 if TYPE_CHECKING:
     import datetime
     from collections.abc import AsyncIterator, Callable
-
-    from typing_extensions import Self
+    from typing import Self
 
     from concoord._base.duration import Duration
     from concoord._client.session import Session
@@ -178,7 +177,7 @@ class _AwaitedCalls(ScheduleCalls[_Reply]):
         work = asyncio.ensure_future(result)
         try:
             await asyncio.wait_for(work, limit)
-        except asyncio.TimeoutError as error:
+        except TimeoutError as error:
             if work.cancelled():
                 raise TimeLimitError from error
             raise

@@ -4,15 +4,10 @@ Each class also has a module, as in `concoord.object.lock.Lock`. Some modules co
 Python, such as `concoord.object.bank.Bank`.
 """
 
-import sys
 from typing import Any
 
 from concoord._base import rules as _rules
 from concoord._base.ready_made import READY_MADE
-from concoord._client.class_modules import ClassModules
-
-# Last, so that the files of this package come first.
-sys.meta_path.append(ClassModules(__name__))
 
 
 def __getattr__(name: str) -> Any:

@@ -48,11 +48,7 @@ COUNT_MAX = 1000
 """Limit for the jobs of one worker, for those of one key, and for a page of jobs."""
 
 OF_TASK = 1.0
-"""The `per_key` of a job that has the limit of its task. It is the only one that is no int.
-
-An upgrade with release 2.2 brings back a class that compares this field with a count. That reads
-1.0 as its default. None, 0 or a further field of `Place` would block the key for good.
-"""
+"""The `per_key` of a job that has the limit of its task. It is the only one that is no int."""
 
 WAIT_SECONDS_MAX = 60
 """A call waits no longer. That also forgets the calls of sessions that have ended."""
@@ -65,14 +61,14 @@ ERROR_CHARS_MAX, TRACEBACK_CHARS_MAX = 500, 4000
 SECONDS_MAX = 1e10
 PRIORITY_MAX = 1_000_000
 
-PROTOCOL = "protocol"
-"""Workers add this key to the options of their tasks. Release 2.1 neither sends nor reads it."""
-
 Outcome = tuple[str | None, bytes | None, str | None]
 """The state of a job, its result, and its last error."""
 
 Lane = tuple[str, bool]
-"""Which workers may take a job: how far it is trusted, and whether those of 2.1 are excluded."""
+"""Which workers may take a job: how far it is trusted.
+
+The bool has no effect. It is part of stored keys, in which releases 2.2 to 2.4 may have set it.
+"""
 
 Move = tuple[tuple[Any, ...] | None, tuple[Any, ...] | None]
 """The `Place` of a job before and after a change."""

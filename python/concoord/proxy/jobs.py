@@ -29,8 +29,7 @@ from concoord._jobs.worker import CONCURRENCY, GRACE_SECONDS, in_thread, run_unt
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
     from contextlib import AbstractContextManager
-
-    from typing_extensions import Unpack
+    from typing import Unpack
 
     from concoord._base.duration import Duration
     from concoord._client.session import Session
@@ -117,7 +116,7 @@ class Task(tasks.BaseTask, Generic[P, R]):
     ) -> Handle[T]: ...
     @overload
     def start(
-        self: Positional[Unpack[Ts], T], *args: Unpack[Ts], **options: Unpack[StartOptions]
+        self: Positional[*Ts, T], *args: *Ts, **options: Unpack[StartOptions]
     ) -> Handle[T]: ...
     def start(self: Any, *args: Any, **kwargs: Any) -> Any:  # type: ignore[misc]
         """Start a job that runs the task with these arguments.
@@ -332,7 +331,7 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         Returns:
             False if the queue was paused already, and otherwise True.
         """
-        return cast("bool", finish(self._call_new("pause")))
+        return cast("bool", self._call("pause"))
 
     def resume(self) -> bool:
         """End the pause of the queue.
@@ -343,7 +342,7 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         Returns:
             False if the queue was not paused, and otherwise True.
         """
-        return cast("bool", finish(self._call_new("resume")))
+        return cast("bool", self._call("resume"))
 
     def workers(self) -> list[dict[str, Any]]:
         """Return the workers of the queue.
@@ -355,10 +354,7 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
             A list with a dict for each worker. The dict has the worker's `name`, the time `since`
             which it works, its `tasks`, and the number of its `running` jobs.
         """
-        return cast("list[dict[str, Any]]", finish(self._call_new("workers")))
-
-    def _retry_failed_steps(self, id: str) -> Any:
-        return finish(self._call_new("retry_failed_steps", id))
+        return cast("list[dict[str, Any]]", self._call("workers"))
 
     def run_forever(self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS) -> None:
         """Make this process a worker, which runs jobs until SIGTERM or Ctrl-C.

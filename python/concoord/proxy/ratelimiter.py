@@ -5,18 +5,15 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any
 
-from concoord._base.compat import Compat
 from concoord._base.duration import Duration, optional_seconds
 from concoord._client import rate_limits
 from concoord._client.blocking import finish
 from concoord._client.proxy import Proxy
-from concoord._client.rate_limits import FRESH_SECONDS as FRESH_SECONDS
-from concoord._client.rate_limits import is_stale as is_stale
 from concoord._concoord import Client
 from concoord.object.ratelimiter import check_limit
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from concoord._client.session import Session
 
@@ -76,8 +73,6 @@ class RateLimiter(Proxy):
         self._limit = {"rate": rate, "per": seconds, "burst": burst}
 
     def _new_client(self, bootstrap: str, timeout: float, name: str) -> Client:
-        if Compat.from_env() is Compat.V2_0:
-            return super()._new_client(bootstrap, timeout, name)
         return Client.lazy(bootstrap, timeout, type(self), name)
 
     def acquire(
@@ -126,7 +121,7 @@ class RateLimiter(Proxy):
             key: The key that has acquired the units.
             cost: The number of units, which may be 0.
         """
-        finish(rate_limits.call_newer(self, "refund", key, cost=cost, **self._limit))
+        self._call("refund", key, cost=cost, **self._limit)
 
     def remaining(self, key: str | int = "") -> int:
         """Return how many units a key can get without waiting. The number is 0 while callers wait.
@@ -135,7 +130,7 @@ class RateLimiter(Proxy):
         >>> db.get(RateLimiter, "words", rate=1, per="1h", burst=100).remaining("bob")
         100
         """
-        units: int = finish(rate_limits.call_newer(self, "remaining", key, **self._limit))
+        units: int = self._call("remaining", key, **self._limit)
         return units
 
     def reset(self, key: str | int = "") -> None:
@@ -148,7 +143,7 @@ class RateLimiter(Proxy):
         >>> logins.remaining("ada")
         1
         """
-        finish(rate_limits.call_newer(self, "reset", key))
+        self._call("reset", key)
 
     def _guarded_copy(self, holder: Client, token: int) -> Self:
         guarded = super()._guarded_copy(holder, token)

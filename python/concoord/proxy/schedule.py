@@ -24,8 +24,7 @@ from concoord._jobs.schedules.rules import Rule, StoredRule, read_rule
 if TYPE_CHECKING:
     import datetime
     from collections.abc import Callable, Coroutine, Iterator
-
-    from typing_extensions import Self
+    from typing import Self
 
     from concoord._base.duration import Duration
     from concoord._client.session import Session

@@ -2,8 +2,6 @@
 
 It is written once, as coroutines. They suspend only in the methods `call`, `_sleep` and `_run_job`
 of a subclass. Those for threads block instead, so `finish` runs a coroutine without an event loop.
-
-The cluster may store the class of release 2.0, which has fewer methods. Its status lacks `paused`.
 """
 
 from __future__ import annotations
@@ -17,11 +15,9 @@ import secrets
 import time
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from concoord._base.compat import Compat
 from concoord._base.old_names import keep_old_name
 from concoord._base.ready_made import JOBS
 from concoord._client.background import NO_REPLY, send_in_background
-from concoord._client.upgrade_advice import outdated_class
 from concoord._jobs.schedules.rules import Rule, StoredRule, read_rule, wait_seconds
 from concoord.exception import (
     AccessDeniedError,
@@ -96,7 +92,6 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
 
         A forked child uses the process id to leave the requests of its parent alone.
         """
-        self._compat = Compat.from_env()
         self._is_returned = False
         self._has_seen_rule = False
         self._skipped_ms = 0
@@ -137,23 +132,21 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
         self, rule: StoredRule, task: dict[str, Any] | None, *, replace: bool
     ) -> None:
         status = await self.call(self.client, "status")
-        if task is not None:
-            self._require("paused" in status, "a rule with a task")
         leads_ms = _leads_ms()
         # Repeat if the schedule has changed between the calls, or the due time has passed.
         while replace or status["rule"] is None:
-            now_ms = await self.call(self.client, "now")
-            start_ms = now_ms + next(leads_ms)
+            start_ms = await self.call(self.client, "now") + next(leads_ms)
             arguments = vars(rule), rule.after(start_ms)
-            new: dict[str, Any] = {"replace": replace} if "paused" in status else {}
             if task is None:
-                is_defined = await self.call(self.client, "define", *arguments, **new)
+                is_defined = await self.call(self.client, "define", *arguments, replace=replace)
             else:
-                new["earlier"] = await self._earlier_timetables(status)
-                is_defined = await self._define_task(arguments, task, rule.timetable(start_ms), new)
+                options = {"replace": replace, "earlier": await self._earlier_timetables(status)}
+                table = rule.timetable(start_ms)
+                is_defined = await self._define_task(arguments, task, table, options)
             if is_defined:
                 if status["rule"] not in (None, vars(rule)):
-                    self._report_change(status, rule, now_ms)
+                    message = "the schedule %r has the rule %s instead of %s"
+                    _log.info(message, self.client.name, rule, StoredRule(**status["rule"]))
                 break
             status = await self.call(self.client, "status")
         self._has_seen_rule, self._own_rule = True, rule if replace else None
@@ -174,15 +167,6 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
             return []
         rules = await self.call(self.client, "untimed_rules")
         return [(each, StoredRule(**each).timetable(status["due_ms"])) for each in rules]
-
-    def _report_change(self, old: dict[str, Any], rule: StoredRule, now_ms: int) -> None:
-        name, old_rule = self.client.name, StoredRule(**old["rule"])
-        _log.info("the schedule %r has the rule %s instead of %s", name, rule, old_rule)
-        if "paused" not in old and not old["attempts"] and old["due_ms"] <= now_ms:
-            dropped = (
-                f"the new rule of {name!r} drops the run of {old_rule.to_datetime(old['due_ms'])}"
-            )
-            _log.warning("%s", outdated_class(self.client, CLASS, dropped))
 
     async def rule(self) -> Rule | None:
         """Read the rule."""
@@ -210,15 +194,10 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
 
     async def _stored_rule(self, action: str) -> StoredRule:
         status = await self._status()
-        self._require("paused" in status, f"{action}()")
         if status["rule"] is None:
             message = f"there is no schedule {self.client.name!r} to {action}"
             raise LookupError(message)
         return StoredRule(**status["rule"])
-
-    def _require(self, is_available: bool, feature: str) -> None:
-        if not is_available:
-            raise outdated_class(self.client, CLASS, f"{feature} is not available")
 
     async def take(
         self,
@@ -233,15 +212,14 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
         time_limit = None if time_limit is None else wait_seconds("time_limit", time_limit)
         start, remaining = time.monotonic(), timeout
         while True:
-            status = await self._status()
-            is_new = "paused" in status
-            self._require(is_new or time_limit is None, "time_limit")
-            self._check_status(status, ends_at_removal=ends_at_removal)
-            options = {"needs_rule": ends_at_removal and self._has_seen_rule} if is_new else {}
+            self._check_status(await self._status(), ends_at_removal=ends_at_removal)
+            needs_rule = ends_at_removal and self._has_seen_rule
             request_id, client, reply = secrets.randbits(63), self.client, None
             try:
                 self.open_requests[request_id] = os.getpid()
-                reply = await self.call(client, "take", request_id, remaining, **options)
+                reply = await self.call(
+                    client, "take", request_id, remaining, needs_rule=needs_rule
+                )
                 if self._is_returned:
                     message = "the proxy is closed"
                     raise ClosedError(message)
@@ -262,7 +240,7 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
                 remaining = max(0, timeout - (time.monotonic() - start))
 
     def _check_status(self, status: dict[str, Any], *, ends_at_removal: bool) -> None:
-        if status.get("task"):
+        if status["task"]:
             raise no_runs_error(self.client.name)
         if status["rule"] is not None:
             self._see_rule(StoredRule(**status["rule"]))
@@ -279,7 +257,7 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
 
     async def _begin(self, client: Client, reply: dict[str, Any], time_limit: float | None) -> bool:
         """Confirm a run. Return False if it is lost, or if a later due time takes its place."""
-        rule, until_ms = StoredRule(**reply["rule"]), reply.get("until_ms", TIME_MAX_MS)
+        rule, until_ms = StoredRule(**reply["rule"]), reply["until_ms"]
         self._has_seen_rule = True
         if until_ms == TIME_MAX_MS:
             self._see_rule(rule)
@@ -293,13 +271,7 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
                 self._skipped_ms = reply["now_ms"]
                 return False
         reply["time_limit"], self._skipped_ms = time_limit, 0
-        if "until_ms" not in reply or not self._counts_deaths(time_limit):
-            return True
         return bool(await self.call(client, "begin", reply["token"], time_limit))
-
-    def _counts_deaths(self, time_limit: float | None) -> bool:
-        """Return whether a lost run is a failure. The cluster counts it only after `begin`."""
-        return self._compat is not Compat.V2_0 or time_limit is not None
 
     async def run_forever(
         self,
@@ -314,10 +286,9 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
             raise ValueError(message)
         retry_delay = wait_seconds("retry_delay", retry_delay)
         time_limit = None if time_limit is None else wait_seconds("time_limit", time_limit)
-        is_2_0 = self._compat is Compat.V2_0
         while True:
             try:
-                if run := await self.take(new_run, None, time_limit, ends_at_removal=not is_2_0):
+                if run := await self.take(new_run, None, time_limit, ends_at_removal=True):
                     await self._attempt(job, run, (max_failures, retry_delay, time_limit))
             except ClosedError:
                 return
@@ -326,8 +297,6 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
             except (*NO_REPLY, SessionExpiredError, QuotaError, AccessDeniedError) as error:
                 if self.client.health()[0] == "closed":
                     return
-                if is_2_0 and isinstance(error, AccessDeniedError):
-                    raise
                 _log.warning("the schedule %r will try again: %s", self.client.name, error)
                 await self._sleep(_RECONNECT_SECONDS)
 
@@ -338,7 +307,7 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
         try:
             # `<=` allows one attempt beyond the limit. Otherwise a deployment that kills the
             # process during the last attempt would lose the due time.
-            if run.failures <= max_failures or not self._counts_deaths(time_limit):
+            if run.failures <= max_failures:
                 await self._run_job(job, run, time_limit)
             else:
                 message = "%r is skipped: %d attempts have failed, died or exceeded the time limit"

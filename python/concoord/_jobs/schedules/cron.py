@@ -131,7 +131,7 @@ def _first_day(year: int, month: int = 1) -> datetime.datetime:
 
 
 def _timestamp(year: int) -> int:
-    return round(_first_day(year).replace(tzinfo=datetime.timezone.utc).timestamp())
+    return round(_first_day(year).replace(tzinfo=datetime.UTC).timestamp())
 
 
 def _invalid(expression: str, reason: str) -> ValueError:

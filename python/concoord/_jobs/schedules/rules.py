@@ -8,7 +8,6 @@ import time
 import zoneinfo
 from typing import TYPE_CHECKING, Any, Literal
 
-from concoord._base.compat import follows_2_2
 from concoord._base.duration import Duration, to_seconds
 from concoord._base.interface import signature_of
 from concoord._base.old_names import keep_old_name
@@ -20,8 +19,7 @@ from concoord.object.schedule import check_seconds, job_id
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
-
-    from typing_extensions import Self
+    from typing import Self
 
     from concoord._jobs.tasks import BaseTask
 
@@ -33,10 +31,7 @@ ARGUMENTS_BYTES_MAX = 1 << 20
 
 @dataclasses.dataclass
 class StoredRule:
-    """When a schedule is due. The replicas store it as a dict.
-
-    Proxies of release 2.0 read that dict, and accept no further key.
-    """
+    """When a schedule is due. The replicas store it as a dict."""
 
     every_ms: int | None
     cron: str | None
@@ -67,7 +62,6 @@ class StoredRule:
                 message = "timezone and catch_up are parts of a rule: give every or cron, too"
                 raise ValueError(message)
             return None
-        # Store the fields of a nickname, since proxies of release 2.0 know no nicknames.
         cron = None if cron is None else _cron.expand(str(cron))
         rule = cls(None if every is None else _milliseconds(every), cron, timezone, catch_up)
         # Report an invalid expression or time zone before connecting.
@@ -111,7 +105,7 @@ class StoredRule:
 
     def _zone(self) -> datetime.tzinfo:
         if self.timezone == "UTC":
-            return datetime.timezone.utc
+            return datetime.UTC
         try:
             return zoneinfo.ZoneInfo(self.timezone)
         except (zoneinfo.ZoneInfoNotFoundError, ValueError, IsADirectoryError):
@@ -191,7 +185,7 @@ def stored_task(
     if encoded is None:
         raise TooLargeError("the arguments of a rule may take 1 MiB, and these take more")
     job = {"task": task, "encoded": encoded, "priority": priority}
-    if key is not None and per_key is None and not follows_2_2():
+    if key is not None and per_key is None:
         return {"queue": queue, **job, "key": key}
     return {"queue": queue, **job, "key": key, "per_key": per_key or 1}
 
@@ -237,14 +231,14 @@ class Rule:
 
 
 def read_rule(name: str, status: dict[str, Any]) -> Rule | None:
-    """Return the rule in the status of a schedule, which release 2.0 may have sent."""
+    """Return the rule in the status of a schedule."""
     if status["rule"] is None:
         return None
-    stored, paused = StoredRule(**status["rule"]), status.get("paused", False)
+    stored, paused = StoredRule(**status["rule"]), status["paused"]
     every = None if stored.every_ms is None else datetime.timedelta(milliseconds=stored.every_ms)
     next_due = None if paused else stored.to_datetime(status["due_ms"])
     rule = Rule(name, every, stored.cron, stored.timezone, stored.catch_up, paused, next_due)
-    if not (job := status.get("task")):
+    if not (job := status["task"]):
         return rule
     args, kwargs = decode(job["encoded"])
     options = {field: job[field] for field in ("queue", "task", "priority", "key")}
