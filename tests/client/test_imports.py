@@ -124,7 +124,6 @@ def test_client_imports_nothing_of_the_worker_and_the_worker_no_session() -> Non
         "concoord._base.hooks.load_names_for_methods()"
     )
     assert {name for name in worker if name.startswith("concoord._client.")} == {
-        "concoord._client.class_modules",
         "concoord._client.existence",
         "concoord._client.object_fields",
     }

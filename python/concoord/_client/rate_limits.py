@@ -7,8 +7,6 @@ import time
 from typing import Any
 
 from concoord._base.duration import Duration, optional_seconds
-from concoord._client.upgrade_advice import outdated_class
-from concoord.exception import NoSuchMethodError
 
 # ruff: noqa: SLF001 - these functions are parts of the proxies
 
@@ -41,11 +39,3 @@ async def acquire(proxy: Any, key: str | int, cost: int, timeout: Duration | Non
                 request(timeout=seconds and max(0, seconds - waited))
             )
     return granted
-
-
-async def call_newer(proxy: Any, method: str, key: str | int, **arguments: Any) -> Any:
-    """Call a method that the cluster lacks if it stores the class of release 2.0."""
-    try:
-        return await proxy._awaited_result(proxy._call(method, key, **arguments))
-    except NoSuchMethodError as error:
-        raise outdated_class(proxy._client, CLASS, error) from None
