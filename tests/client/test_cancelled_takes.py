@@ -84,7 +84,7 @@ def test_leases_of_cancelled_tasks_are_released(cluster: Cluster) -> None:
             for _ in range(200):
                 try:
                     token, _ = await asyncio.wait_for(queue.get(), rng.random() * 0.001)
-                except asyncio.TimeoutError:
+                except TimeoutError:
                     continue
                 await queue.release(token)
             await asyncio.wait_for(queue.get(), 20)

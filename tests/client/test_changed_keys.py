@@ -144,7 +144,7 @@ def spelled(tag, text):
     ids=["aware", "naive", "date", "time"],
 )
 def test_spelling_does_not_affect_a_priority_queue(shared, tag, forms):
-    start = dt.datetime(2026, 1, 28, 9, tzinfo=dt.timezone.utc)
+    start = dt.datetime(2026, 1, 28, 9, tzinfo=dt.UTC)
     times = [start + dt.timedelta(days=it, minutes=17 * it) for it in range(12)]
     with PriorityQueue(shared.bootstrap) as queue:
         for number in random.Random(0).sample(range(12), 12):

@@ -65,7 +65,7 @@ def test_priority_queue_sorts_like_python() -> None:
         return [ours.get() for _ in items]
 
     rng = random.Random(1)
-    utc = datetime.timezone.utc
+    utc = datetime.UTC
     east = datetime.timezone(datetime.timedelta(hours=2))
     for items in (
         [

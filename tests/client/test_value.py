@@ -88,7 +88,7 @@ def test_nan_and_buffers_can_be_encoded() -> None:
 
 
 def test_time_zone_is_encoded_as_its_offset() -> None:
-    at = datetime.datetime(2026, 1, 2, 3, 4, 5, 6, datetime.timezone.utc)
+    at = datetime.datetime(2026, 1, 2, 3, 4, 5, 6, datetime.UTC)
     assert decode(encode(at)) == at
     assert decode(encode(at)).utcoffset() == datetime.timedelta(0)
 

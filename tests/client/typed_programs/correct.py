@@ -2,12 +2,11 @@
 
 from collections.abc import Iterator
 from datetime import timedelta
-from typing import Any
+from typing import Any, assert_type
 
 import rooms
 from rooms import Message
 from roomsproxy import AsyncDoor, AsyncRoom, Door, Room
-from typing_extensions import assert_type
 
 import concoord
 from concoord import aio, proxy

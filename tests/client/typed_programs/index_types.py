@@ -1,13 +1,12 @@
 """Uses of indexes and items. This file is never run. Mistakes are marked as in `mistakes.py`."""
 
 from collections.abc import ItemsView, MutableMapping
-from typing import Any
+from typing import Any, assert_type
 
 from rooms import Message
 from tickets import Offer, Order, Show
 from ticketsproxy import AsyncShow
 from ticketsproxy import Show as ShowProxy
-from typing_extensions import assert_type
 
 import concoord
 from concoord import Event, FieldsRow, Row, SortedDict, aio

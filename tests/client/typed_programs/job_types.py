@@ -1,8 +1,6 @@
 """Uses of jobs. This file is never run. Mistakes have comments, as in `mistakes.py`."""
 
-from typing import Any
-
-from typing_extensions import assert_type
+from typing import Any, assert_type
 
 from concoord.aio import jobs as aio
 from concoord.proxy.jobs import AsyncJob, Handle, Job, Jobs

@@ -3,8 +3,7 @@
 import uuid
 from collections import deque
 from collections.abc import Iterator
-
-from typing_extensions import assert_type
+from typing import assert_type
 
 import concoord
 from concoord import aio, proxy
