@@ -177,12 +177,12 @@ def without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
     return member
 
 
-def pack(folder: Path, recorded: dict, target: Path) -> None:
+def pack(folder: Path, recorded: dict, target: Path, files: list[str] = FILES) -> None:
     written = {"python": sys.version_info[:2], "written_ms": time.time_ns() // 1_000_000}
     values = json.dumps(written | recorded, indent=1, ensure_ascii=False)
     (target / "values.json").write_text(values + "\n")
-    with tarfile.open(target / "data.tar.xz", "w:xz") as archive:
-        for path in [path for pattern in FILES for path in sorted(folder.glob(pattern))]:
+    with tarfile.open(target / "data.tar.xz", "w:xz", preset=9) as archive:
+        for path in [path for pattern in files for path in sorted(folder.glob(pattern))]:
             archive.add(path, path.name, filter=without_owner)
 
 

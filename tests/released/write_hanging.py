@@ -50,13 +50,13 @@ def read(session: concoord.Session) -> dict[str, str]:
     return values
 
 
-def save_state(replicas: Cluster) -> None:
+def save_state(replicas: Cluster, cls: str = "depot.Depot") -> None:
     """Make each running replica save its state, so that a restart needs no earlier entries."""
     folder = replicas.folder
     before = set(folder.glob("*/snapshot-*"))
-    with (folder / "depot.py").open("a") as source:
+    with (folder / f"{cls.partition('.')[0]}.py").open("a") as source:
         source.write("# Upgraded.\n")
-    replicas.ask("upgrade", "depot.Depot")
+    replicas.ask("upgrade", cls)
     if replicas.status()["version"] == 1:
         count = len(replicas.running)
         replicas.until(lambda: len(set(folder.glob("*/snapshot-*[0-9]")) - before) == count)
