@@ -34,6 +34,15 @@ def recorded_by(release: str) -> dict[str, Any]:
     return json.loads((RELEASED / release / "values.json").read_text(encoding="utf-8"))
 
 
+def grow_to_three(replicas: Cluster) -> None:
+    """Add two replicas to a single one, and wait until both vote and have its state."""
+    for n in 1, 2:
+        replicas.serve([n], *KEEP_SESSIONS)
+    roles = ["follower", "follower", "leader"]
+    replicas.until(lambda: sorted(it["role"] for it in replicas.status()["members"]) == roles)
+    replicas.compare()
+
+
 class Stored(Cluster):
     """A copy of the stored data. Its replicas get new addresses."""
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from released.readings import RELEASED
+from released.stored_data import KEEP_SESSIONS, grow_to_three
 from support.cluster import DURABLE, THIS_BUILD, Cluster
 
 import concoord
@@ -33,21 +34,27 @@ def replicas(tmp_path, monkeypatch) -> Iterator[Cluster]:
         yield replicas
 
 
+def check_values(session: concoord.Session) -> None:
+    """Compare all values. That takes the items out of the queues."""
+    archive, contents = map(importlib.import_module, ("archive", "contents"))
+    for name, (_, calls) in contents.OBJECTS.items():
+        call = contents.proxy(name, session=session)._client.call
+        for method, *arguments, result in calls:
+            assert repr(call(method, *arguments)) == repr(result), (name, method)
+    [error] = contents.proxy("Queue", "errors", session=session).get()
+    assert repr(error) == "ValueError('outer', KeyError(1))"
+    assert concoord.proxy_for(archive.Packed)(session=session, name="old").show() == ["word"]
+    for name, title in ("", "default"), ("old", "named"):
+        shown = concoord.proxy_for(archive.Archive)(session=session, name=name).show()
+        assert shown == ([(title, contents.DAY)], [title], False, "<DSemaphore count=3>", 0)
+
+
 def check_contents(replicas: Cluster) -> None:
     """Start the restored replica, and compare all values. Then let the old sessions end."""
     archive, contents = map(importlib.import_module, ("archive", "contents"))
     replicas.serve([0], "--session-timeout", "600")
     with contextlib.closing(concoord.Session(replicas.bootstrap)) as session:
-        for name, (_, calls) in contents.OBJECTS.items():
-            call = contents.proxy(name, session=session)._client.call
-            for method, *arguments, result in calls:
-                assert repr(call(method, *arguments)) == repr(result), (name, method)
-        [error] = contents.proxy("Queue", "errors", session=session).get()
-        assert repr(error) == "ValueError('outer', KeyError(1))"
-        assert concoord.proxy_for(archive.Packed)(session=session, name="old").show() == ["word"]
-        for name, title in ("", "default"), ("old", "named"):
-            shown = concoord.proxy_for(archive.Archive)(session=session, name=name).show()
-            assert shown == ([(title, contents.DAY)], [title], False, "<DSemaphore count=3>", 0)
+        check_values(session)
         with pytest.raises(LimitError, match="count=2, not 3"):
             contents.proxy("CountDownLatch", session=session, count=3).getcount()
         # The vote in the backup and this one are a majority.
@@ -79,6 +86,18 @@ def restore(replicas: Cluster, *options: str) -> None:
 def test_backup_arrives_whole(replicas):
     restore(replicas)
     check_contents(replicas)
+
+
+@pytest.mark.long_after(1)
+@pytest.mark.parametrize("is_first_missing", [True, False])
+def test_backup_arrives_whole_at_three_replicas(replicas, is_first_missing):
+    restore(replicas)
+    replicas.serve([0], *KEEP_SESSIONS)
+    grow_to_three(replicas)
+    if is_first_missing:
+        replicas.kill(0)
+    with contextlib.closing(concoord.Session(replicas.bootstrap)) as session:
+        check_values(session)
 
 
 def crc32c(data: bytes, crc: int = 0) -> int:

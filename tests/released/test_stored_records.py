@@ -10,7 +10,7 @@ import pytest
 from filing import Folder, Owner
 from raffle import Raffle
 from released.readings import DAY, RELEASED, text
-from released.stored_data import CLAIM_VERSION, Stored
+from released.stored_data import CLAIM_VERSION, Stored, grow_to_three
 from released.write_records import (
     NAMES,
     OPEN_FOLDER,
@@ -87,6 +87,27 @@ def test_hosted_objects_jobs_and_schedules_continue(stored, release, source):
             assert jobs.handle(recorded["scheduled_job"]).result(PATIENCE_SECONDS) == name
             ((reminder, *_),) = DispatchProxy(session=session, name=name).contents()["reminded"]
             assert reminder.note == "after a day"
+
+
+@pytest.mark.long_after(1)
+@pytest.mark.parametrize("release", ["2.1", "2.4", "2.2", "2.3"])
+def test_single_replica_passes_its_values_to_two_others(stored, release):
+    def check() -> None:
+        session = stored.session()
+        for name in NAMES:
+            recorded = stored.recorded[name]
+            assert read(session, name, recorded["position"]) == recorded["values"]
+            if "version_4" in recorded:
+                assert read_version_4(session, name) == recorded["version_4"]
+            if "version_5" in recorded:
+                position = recorded["raffle_position"]
+                assert read_version_5(session, name, position) == recorded["version_5"]
+
+    serve(stored, "data folder")
+    grow_to_three(stored)
+    check()
+    stored.kill(0)
+    check()
 
 
 @pytest.mark.parametrize("release", ["2.2", "2.3", "2.4"])
