@@ -3,6 +3,8 @@
 Stored data of the releases has this file, so it never changes.
 """
 
+# ruff: noqa: UP017 - Python 3.10 runs this file, too
+
 import datetime
 import os
 import random

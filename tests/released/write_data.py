@@ -41,7 +41,7 @@ FILES = ["[012]", "archive", "backup", "folder", "key", "*.token", "*.pickle", "
 VALUES = [
     *(None, True, -1, 2**70, 0.1, 1j, "grün", b"\x00\xff", (1, [2]), {1: {2}}, frozenset("ab")),
     datetime.datetime(2024, 2, 29, 1, 2, 3, 4),
-    datetime.datetime(2024, 2, 29, tzinfo=datetime.timezone.utc),
+    datetime.datetime(2024, 2, 29, tzinfo=datetime.timezone.utc),  # noqa: UP017 - for Python 3.10
     *(datetime.date(2024, 2, 29), datetime.time(1, 2), datetime.timedelta(1, 2, 3)),
     *(decimal.Decimal("1.10"), uuid.UUID(int=7), Size.LARGE, Care.COLD, Shelf(1, 2)),
 ]
