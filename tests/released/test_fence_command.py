@@ -39,7 +39,8 @@ def test_replica_continues_alone_once_its_peer_is_fenced(tmp_path):
         assert cluster.output("call", "getvalue", "-b", own) == "1\n"
         assert (tmp_path / "peer").read_text() == f"{peer} {peer}\n"
         status = cluster.status()
-        assert (status["lineage"], status["lost"], status["members"][0]["names"]) == (1, [peer], "")
+        assert (status["recovery_epoch"], status["members"][0]["dns"]) == (1, "")
+        assert [it["address"] for it in status["removed"]] == [peer]
 
 
 @pytest.mark.long
