@@ -21,7 +21,7 @@ HOSTED = [
     "-oconcoord.object.ratelimiter.RateLimiter",
 ]
 
-VERSION = 5
+VERSION = 6
 """The cluster version to which this build raises older clusters."""
 
 DAY = 24 * 60 * 60

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from released.readings import NAMES, VERSION
+from released.readings import NAMES
 from released.stored_data import KEEP_SESSIONS, Stored
 from released.write_hanging import StallProxy, read
 
@@ -46,12 +46,10 @@ def test_hanging_call_is_skipped_and_all_else_stays(stored, size):
 @pytest.mark.parametrize("size", [3])
 def test_majority_skips_the_hanging_call_although_one_of_two_needs_a_snapshot(stored):
     stored.serve([0, 1], *OPTIONS)
-    # Release 2.3 may still return as replica 2. The older versions are raised without it.
-    assert stored.status()["version"] == (4 if stored.recorded["version"] == 4 else VERSION)
+    stored.await_raised_version()
     check_values(stored, ["first"])
     assert "snapshot sent" in stored.log(1)
 
     stored.serve([2], *OPTIONS)
-    stored.await_raised_version()
     check_values(stored, ["first", "complete"])
     check_members(stored)

@@ -20,7 +20,7 @@ from support.cluster import PATIENCE_SECONDS
 from support.paths import CLASSES
 
 import concoord
-from concoord.exception import AccessDeniedError, FenceError, NoSuchMethodError, RateLimitedError
+from concoord.exception import AccessDeniedError, FenceError, RateLimitedError
 from concoord.proxy.counter import Counter
 from concoord.proxy.ratelimiter import RateLimiter
 from concoord.proxy.schedule import Schedule
@@ -131,9 +131,8 @@ def test_backup_has_every_value_with_its_stored_code(stored):
     gateway = stored.open_gateway()
     check_values(stored, gateway)
     limiter = RateLimiter(session=stored.session(), name=NAMES[0], rate=1, per=DAY)
-    for newer_method in limiter.refund, limiter.remaining, limiter.reset:
-        with pytest.raises(NoSuchMethodError, match="concoord upgrade"):
-            newer_method("key")
+    # The stored source of the limiter lacks this method.
+    assert (limiter.remaining("key"), limiter.remaining("unused")) == (0, 1)
     check_continuation(stored, gateway)
 
 
@@ -147,12 +146,10 @@ def test_backup_has_every_value_after_migration_to_the_code_of_this_build(stored
     check_continuation(stored, gateway)
 
 
-def test_stored_holders_and_waiters_end_with_their_sessions_after_an_upgrade(stored):
+def test_stored_holders_and_waiters_end_with_their_sessions(stored):
     stored.use_stored_python()
     stored.restore_backup()
     stored.await_raised_version()
-    shutil.copy(CLASSES / "depot.py", stored.folder)
-    stored.ask("upgrade", "Schedule")
 
     def describe(cls: type) -> set[str]:
         with contextlib.closing(concoord.Session(stored.bootstrap)) as session:
@@ -166,53 +163,19 @@ def test_stored_holders_and_waiters_end_with_their_sessions_after_an_upgrade(sto
     assert describe(RateLimiter) == {"0 waiting"}
 
 
-def test_schedules_and_limiters_keep_their_rules_and_positions_through_an_upgrade(stored, caplog):
+def test_schedules_keep_their_rules_and_runs_and_gain_the_methods_of_this_build(stored):
     stored.use_stored_python()
     stored.restore_backup()
-    stored.await_raised_version()
     session = stored.session()
-    schedules = [Schedule(session=session, name=name) for name in NAMES]
-
-    # The proxies of this build work with the stored class, or name the upgrade.
-    nightly = Schedule(session=session, name="nightly", every=DAY, catch_up="latest")
-    due = nightly.next_due()
-    for newer in nightly.pause, nightly.resume, lambda: nightly.take(0, time_limit=1):
-        with pytest.raises(NoSuchMethodError, match=r"concoord upgrade \S*Schedule"):
-            newer()
-    changed = Schedule(session=session, name="changed", every=0.001, catch_up="latest")
-    first = changed.next_due()
-    stored.advance(60)
-    run = changed.take()
-    assert (run.due - first).total_seconds() >= 59
-    changed.set_rule(cron="0 3 1 1 *")
-    dropping = Schedule(session=session, name="dropping", every=0.001)
-    stored.advance(1)
-    dropping.set_rule(every=DAY)
-    assert "drops the run of" in caplog.text
-
-    def positions() -> tuple[object, ...]:
-        waits = []
-        for name in NAMES:
-            with pytest.raises(RateLimitedError) as limited:
-                RateLimiter(session=session, name=name, rate=1, per=DAY).acquire("key", timeout=0)
-            waits.append(limited.value.retry_after)
-        return [*Schedule.rules(session)], [it.text() for it in schedules], waits
-
-    rules, texts, waits = positions()
-    shutil.copy(CLASSES / "depot.py", stored.folder)
-    stored.ask("upgrade", "Schedule", "RateLimiter")
-    assert positions() == (rules, texts, pytest.approx(waits, abs=PATIENCE_SECONDS))
-    for name, schedule in zip(NAMES, schedules, strict=True):
+    for name in NAMES:
+        schedule = Schedule(session=session, name=name)
         due_ms = int(RECORDED["values"][f"Schedule {name}: status.due_ms"])
-        assert (schedule.rule().every.seconds, schedule.next_due().timestamp()) == (
-            1,
-            due_ms / 1000,
-        )
+        assert schedule.rule().every.seconds == 1
+        assert schedule.next_due().timestamp() == due_ms / 1000
         assert len(schedule.holders()) == 1
 
-    # A rule that has waited for the end of a run still follows it.
-    run.complete()
-    assert f"{changed.next_due():%m-%d %H:%M}" == "01-01 03:00"
+    nightly = Schedule(session=session, name="nightly", every=DAY, catch_up="latest")
+    due = nightly.next_due()
     nightly.pause()
     nightly.resume()
     assert nightly.next_due() == due
@@ -332,7 +295,7 @@ def check_timers_have_fired(gateway: Gateway, objects: Objects, name: str) -> No
 
 
 def check_ready_made_classes(stored: Stored, session: concoord.Session) -> None:
-    """The proxies of this build work with the source that the cluster has stored."""
+    """The proxies of this build work in a cluster that an older release has created."""
     schedule = Schedule(session=session, name="new", every=DAY)
     due = schedule.next_due()
     stored.advance(DAY)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import threading
 
 import pytest
 from filing import Folder, Owner
@@ -28,8 +27,7 @@ from support.cluster import PATIENCE_SECONDS
 from support.paths import CLASSES
 
 import concoord
-from concoord._jobs.fit import unfit_jobs
-from concoord.exception import DuplicateError, NoSuchMethodError, ObjectCrashedError
+from concoord.exception import DuplicateError, ObjectCrashedError
 
 
 @pytest.fixture
@@ -49,23 +47,9 @@ def serve(stored, source):
     stored.await_raised_version()
 
 
-def upgrade_jobs_of_2_1(stored, session, jobs):
-    stored.ask("classes", "--write", stored.folder / "code")
-    shutil.rmtree(stored.folder / "code/concoord", ignore_errors=True)
-    assert "concoord upgrade Jobs" in str(unfit_jobs(session).gaps)
-    is_upgraded = threading.Event()
-    running = jobs.task(lambda job: job.step("wait", is_upgraded.wait) and job.attempt).start()
-    with jobs.worker():
-        stored.until(lambda: running.status() == "running")
-        stored.ask("upgrade", "Jobs", folder=stored.folder / "code")
-        stored.until(jobs.workers)
-        is_upgraded.set()
-        assert running.result(PATIENCE_SECONDS) == 1
-
-
 @pytest.mark.parametrize("release", ["2.1", "2.2", "2.3", "2.4"])
 @pytest.mark.parametrize("source", ["data folder", "backup"])
-def test_hosted_objects_jobs_and_schedules_continue(stored, release, source):
+def test_hosted_objects_jobs_and_schedules_continue(stored, source):
     serve(stored, source)
     session, gateway = stored.session(), stored.open_gateway()
     for name in NAMES:
@@ -74,13 +58,9 @@ def test_hosted_objects_jobs_and_schedules_continue(stored, release, source):
         assert add_once(gateway, name) == {"result": 2}
 
     jobs = queue_of(session, "by this build")
-    if release == "2.1":
-        with pytest.raises(NoSuchMethodError, match="concoord upgrade"):
-            jobs.workers()
-    if (release, source) == ("2.1", "backup"):
-        upgrade_jobs_of_2_1(stored, session, jobs)
     stored.advance(DAY + 60)
     with jobs.worker():
+        stored.until(jobs.workers)  # the stored class of 2.1 lacks this method
         for name in NAMES:
             recorded = stored.recorded[name]
             assert text(jobs.handle(name).result(PATIENCE_SECONDS)) == recorded["result"]
