@@ -60,9 +60,24 @@ def test_objects_and_items_are_migrated_to_changed_and_renamed_classes(bank):
     (bank.folder / "savings.py").unlink()
     words = "objects", "restore", "Wallet", "--stdin", "--backup=backup", "-b", bank.bootstrap
     process = bank.spawn("repair", *bank.program, *words)
-    assert process.communicate("\ufeffa\r\n\r\nnew\r\n")[0] == '"a" is restored\n', bank.logs()
+    assert process.communicate("a\n\nnew\n")[0] == '"a" is restored\n', bank.logs()
     assert (process.returncode, '"new" is not in the backup' in bank.log("repair")) == (15, True)
     assert bank["a"].summary() == (105, [7])
+
+
+def test_names_on_standard_input_stay_exactly_as_they_are(bank):
+    odd = ["\ufeffada", "ada\r", "ada\x1a", "\ufeff\ufeffada"]
+    for name in "ada", *odd:
+        bank[name].book(1)
+    bank.ask("snapshot", "save", "backup")
+    for name in "ada", *odd:
+        bank[name].book(2)
+    words = "objects", "restore", "Account", "--stdin", "--backup=backup", "-b", bank.bootstrap
+    process = bank.spawn("repair", *bank.program, *words)
+    process.communicate("\n".join(odd) + "\n")
+    assert process.returncode == 0, bank.log("repair")
+    assert [bank[name].summary() for name in odd] == [(101, [1])] * len(odd)
+    assert bank["ada"].summary() == (103, [1, 2])
 
 
 def test_each_object_is_restored_whole_or_not_at_all(bank):

@@ -9,7 +9,7 @@ mod selected;
 mod sender;
 
 use std::collections::BTreeSet;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -143,16 +143,13 @@ pub(crate) fn run(
     }
 }
 
+/// Returns the lines exactly as they are. A byte order mark or a carriage return may be a part of a
+/// name, and without it the name would be that of another object.
 fn read_names() -> Result<BTreeSet<String>, Failure> {
-    let mut bytes = Vec::new();
-    io::stdin()
-        .read_to_end(&mut bytes)
-        .map_err(|error| Failure::usage(format!("the names can't be read: {error}")))?;
-    Ok(concoord_os::decode_text(&bytes)
-        .lines()
-        .filter(|it| !it.is_empty())
-        .map(Into::into)
-        .collect())
+    let text = io::read_to_string(io::stdin()).map_err(|error| {
+        Failure::usage(format!("the names on standard input can't be read: {error}"))
+    })?;
+    Ok(text.split('\n').filter(|it| !it.is_empty()).map(Into::into).collect())
 }
 
 fn compare(target: &Target<'_>, selected: &Selected) -> Result<(), Failure> {
