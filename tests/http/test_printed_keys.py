@@ -19,7 +19,7 @@ import concoord
 
 pytestmark = pytest.mark.filterwarnings("ignore::concoord.exception.ConcoordWarning")
 
-NOON = dt.datetime(2026, 1, 31, 12, 0, 0, 5, tzinfo=dt.timezone.utc)
+NOON = dt.datetime(2026, 1, 31, 12, 0, 0, 5, tzinfo=dt.UTC)
 SCALARS = [
     *[0, 42, -7, True, 2**70, 2**53 + 1, 0.1, -52.52, 1e300, 5e-324, math.inf, -math.inf],
     *[Decimal("0.10"), Decimal("1E+30"), Decimal("-Infinity")],
@@ -96,11 +96,23 @@ def test_key_from_the_gateway_finds_its_row(keys, seed):
 
 
 def test_key_from_the_command_finds_its_row(keys):
-    keys.store("\0\n", 'say "hi"', b"i\xb7\x1d", dt.timedelta(-1), (Color.RED, -math.inf, NOON))
+    keys.store("\t\n", 'say "hi"', b"i\xb7\x1d", dt.timedelta(-1), (Color.RED, -math.inf, NOON))
     for line in keys.cluster.ask("objects", "find", "Key.by_key").splitlines()[1:]:
-        name, key = line.split(maxsplit=1)
+        name, printed = line.split(maxsplit=1)
+        key = json.loads(printed) if printed.startswith('"') else printed
         found = keys.cluster.ask("objects", "find", "Key.by_key", key, "--json")
         assert [it["name"] for it in json.loads(found)] == [name]
+
+
+def test_quotes_are_a_part_of_the_value_whatever_keys_exist(keys):
+    def found(value):
+        rows = json.loads(keys.cluster.ask("objects", "find", "Key.by_key", value, "--json"))
+        return [it["name"] for it in rows]
+
+    keys.store("x")
+    assert (found("x"), found('"x"')) == (["0"], [])
+    keys.store('"x"')
+    assert (found("x"), found('"x"')) == (["0"], ["1"])
 
 
 def test_each_part_of_a_tuple_has_its_own_type(keys):

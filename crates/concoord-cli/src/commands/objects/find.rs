@@ -113,12 +113,7 @@ impl Options {
             find.fields = Some(Fields::Paths(self.fields.clone()));
         }
         find.has_texts = true;
-        // The output shows strings in JSON quotes, and some characters can be typed only as JSON
-        // escapes. So a user may pass a value in quotes. If the search with the literal quotes
-        // finds nothing, search for the text inside them.
-        let unquoted = unquoted(&find);
-        let is_quoted = unquoted != find && !client.count(&find).is_ok_and(|count| count > 0);
-        Ok(if is_quoted { unquoted } else { find })
+        Ok(find)
     }
 }
 
@@ -256,20 +251,6 @@ fn cells(row: &Row, find: &Find, paths: &mut Vec<String>) -> Vec<String> {
         cells.push(field.map(|(_, value)| text(value)).unwrap_or_default());
     }
     cells
-}
-
-/// Returns a copy of the search in which each value that is a quoted JSON string, such as `"ann"`,
-/// is replaced by the decoded text.
-fn unquoted(find: &Find) -> Find {
-    let mut unquoted = find.clone();
-    for value in &mut unquoted.values {
-        if let Value::Str(text) = value
-            && let Ok(content) = serde_json::from_str::<String>(text)
-        {
-            *text = content;
-        }
-    }
-    unquoted
 }
 
 fn filter(text: &str) -> Result<Filter, &'static str> {
