@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use concoord_protocol::value::Value;
 use concoord_gateway::{GatewayConfig, serve_stream};
 use concoord_json as json;
+use concoord_protocol::value::Value;
 use tokio::io::{AsyncReadExt, join, repeat};
 use tokio::runtime::{Builder, Runtime};
 

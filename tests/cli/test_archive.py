@@ -143,7 +143,7 @@ def test_first_point_has_the_present_time(tmp_path):
     with Bank(tmp_path / "bank") as bank:
         bank.open()
         bank.archived()
-        first = datetime.datetime.fromisoformat(bank.points()[0]["time"].replace("Z", "+00:00"))
+        first = datetime.datetime.fromisoformat(bank.points()[0]["time"])
         assert first.timestamp() > start - 1
 
 

@@ -110,7 +110,7 @@ class InAnHour:
     __hash__ = None
 
     def __eq__(self, text: object) -> bool:
-        time = datetime.datetime.fromisoformat(str(text).replace("Z", "+00:00"))
+        time = datetime.datetime.fromisoformat(str(text))
         return 3300 < time.timestamp() - datetime.datetime.now().timestamp() <= 3601
 
 

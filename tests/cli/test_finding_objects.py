@@ -241,7 +241,7 @@ def test_token_lists_exactly_the_names_that_it_may_read(address, tmp_path, patte
             later = [it for it in expected if it.startswith("n") and it > "n1507"]
             assert list(session.objects(cls, "n", "n1507")) == later
             assert list(session.objects(other)) == []
-            # As a client of release 2.0 asks.
+            # The call needs no arguments.
             page = session._client.call("__concoordobjects__")
             assert page == [(page[0][0], name) for name in expected[: len(page)]]
             assert bool(page) == bool(expected)

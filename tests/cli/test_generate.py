@@ -124,13 +124,13 @@ def test_types_of_an_inherited_method_come_from_its_own_module(folder: Path) -> 
         "    limit: int = 3\n"
         "    def rounded(self) -> Amount: ...\n"
     )
-    assert generate("-o", "derived.Derived", "-p", "3", "--aio").returncode == 0
+    assert generate("-o", "derived.Derived", "--aio").returncode == 0
     stub = (folder / "derivedproxy.pyi").read_text()
     for line in (
         "from decimal import Decimal as Amount\n",
         "from derived import Amount as Amount_\n",
         "limit: int = ...,",
-        "  def exact(self) -> concurrent.futures.Future[Amount]: ...",
+        "  def exact(self) -> Amount: ...",
         "async def rounded(self) -> Amount_: ...",
     ):
         assert line in stub

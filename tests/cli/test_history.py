@@ -13,7 +13,7 @@ import subprocess
 import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -107,7 +107,7 @@ def test_follower_without_clients_runs_and_times_a_lone_call() -> None:
 
 
 def test_records_have_time_caller_arguments_and_outcome(session) -> None:
-    start = datetime.now(timezone.utc) - timedelta(seconds=1)
+    start = datetime.now(UTC) - timedelta(seconds=1)
     values = Map(session=session, name="basic")
     values.put("a", (1, b"x"))
     values.get("a")
@@ -122,7 +122,7 @@ def test_records_have_time_caller_arguments_and_outcome(session) -> None:
     assert (failed.status, type(failed.value)) == ("raised", TypeError)
     assert (long.cut, put.cut) == (True, False)
     assert history.complete_since <= put.time
-    assert start <= put.time <= long.time <= datetime.now(timezone.utc)
+    assert start <= put.time <= long.time <= datetime.now(UTC)
     for selected, expected in [
         (concoord.history(values, after=put.position), [failed, long]),
         (concoord.history(values, since=timedelta(hours=1), limit=2), [long, failed]),
@@ -198,7 +198,7 @@ def test_one_command_tells_who_held_a_lock_and_how_that_ended(address: str, sess
     for _ in range(15):
         assert not other.acquire(blocking=False)
     time.sleep(0.002)
-    moment = datetime.now(timezone.utc).isoformat()
+    moment = datetime.now(UTC).isoformat()
     for _ in range(15):
         assert not other.acquire(blocking=False)
     holder.close()

@@ -130,9 +130,9 @@ def test_one_of_a_million_objects_is_found_and_its_page_tells_who_changed_it(
         overdraw = "try: account.withdraw(9000)\nexcept OverdrawnError: pass"
         run(dev, "web", "shop.py", number, overdraw)
         run(dev, "support", "helpdesk.py", number, "account.set_limit(1000, days=30)")
-        before = datetime.datetime.now(datetime.timezone.utc) - datetime.timedelta(seconds=1)
+        before = datetime.datetime.now(datetime.UTC) - datetime.timedelta(seconds=1)
         run(dev, "billing", "invoices.py", number, "account.withdraw(900)")
-        after = datetime.datetime.now(datetime.timezone.utc)
+        after = datetime.datetime.now(datetime.UTC)
 
         with console(dev.url) as page:
             page.goto(f"/#token={dev.token}")

@@ -13,7 +13,7 @@ from support.dev import Api
 
 import concoord
 
-NOON = dt.datetime(2030, 1, 2, 12, tzinfo=dt.timezone.utc)
+NOON = dt.datetime(2030, 1, 2, 12, tzinfo=dt.UTC)
 
 
 @pytest.fixture(scope="module")

@@ -161,7 +161,7 @@ def test_command_line_converts_values_as_the_gateway_does(
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
     assert call("set", json.dumps([[floats(), {"$time": "10:00Z"}]])).returncode == 0
-    ten = datetime.time(10, tzinfo=datetime.timezone.utc)
+    ten = datetime.time(10, tzinfo=datetime.UTC)
     assert encode(AtomicReference(session=session).get()) == encode([floats(), ten])
     assert json.loads(call("get").stdout) == [floats(), {"$time": "10:00Z"}]
     assert 'write it as "2026-01-31"' in call("set", '[{"$date": "31.01.2026"}]').stderr

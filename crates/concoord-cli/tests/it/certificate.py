@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 key = ec.generate_private_key(ec.SECP256R1())
 name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "127.0.0.1")])
 address = x509.IPAddress(ipaddress.ip_address("127.0.0.1"))
-start = datetime.datetime(2020, 1, 1, tzinfo=datetime.timezone.utc)
+start = datetime.datetime(2020, 1, 1, tzinfo=datetime.UTC)
 certificate = (
     x509.CertificateBuilder()
     .subject_name(name)

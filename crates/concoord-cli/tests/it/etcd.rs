@@ -1,4 +1,4 @@
-//! etcd's API over gRPC. `make test-etcd` compares it with etcd, and runs programs that use it.
+//! etcd's API over gRPC. `tests/long/etcd` compares it with etcd, and runs programs that use it.
 
 mod etcd_access;
 mod etcd_bursts;

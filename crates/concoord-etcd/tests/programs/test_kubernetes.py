@@ -28,7 +28,7 @@ DEPLOYMENT = {
 
 @pytest.mark.skipif(
     not (BIN / "kube-controller-manager").exists(),
-    reason="Kubernetes is not installed: `make test-etcd` needs micromamba to get it",
+    reason="Kubernetes is not installed: `tests/long/etcd` needs micromamba to get it",
 )
 def test_deployment_stays_right_while_it_is_scaled_and_leaders_die(processes):
     authority = Authority(processes.folder)
