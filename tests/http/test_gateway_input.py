@@ -99,20 +99,24 @@ def test_every_body_may_have_a_byte_order_mark(api: Api) -> None:
 def test_refusal_of_a_body_names_its_encoding(api: Api, path: str) -> None:
     for body, coding, status, cause in [
         (gzip.compress(b"[1]"), "gzip", 415, "gzip"),
-        (gzip.compress(b"[1]"), "identity", 415, "gzip"),
+        (gzip.compress(b"[1]"), "identity", 400, "not valid UTF-8"),
         (zlib.compress(b"[1]"), "deflate", 415, "deflate"),
-        ("[1]".encode("utf-16"), "identity", 400, "UTF-16"),
-        ("[1]".encode("utf-16-be"), "identity", 400, "UTF-16"),
-        ('["é"]'.encode("cp1252"), "identity", 400, "not UTF-8 at byte 2"),
+        (b"[1]", "gzip", 415, "gzip"),
+        ("[1]".encode("utf-16")[:-1], "identity", 400, "not valid UTF-16"),
+        ('["é"]'.encode("cp1252"), "identity", 400, "not valid UTF-8"),
     ]:
         _, problem = exchange(api, "POST", path, body, Content_Encoding=coding)
         assert problem["status"] == status
         assert cause in problem["detail"]
 
 
-def test_wrong_content_encoding_of_plain_json_is_ignored(api: Api) -> None:
-    for coding in "utf-8", "gzip":
-        assert api.ask("POST", "call/Mirror/spell", [1], Content_Encoding=coding) == "1"
+def test_charset_as_the_content_encoding_is_ignored(api: Api) -> None:
+    assert api.ask("POST", "call/Mirror/spell", [1], Content_Encoding="utf-8") == "1"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_byte_order_mark_of_a_body_is_honoured(api: Api, encoding: str) -> None:
+    assert exchange(api, "POST", "call/Mirror/spell", '["é"]'.encode(encoding))[1] == "'é'"
 
 
 def test_refusal_of_a_value_names_a_form_that_works(api: Api) -> None:

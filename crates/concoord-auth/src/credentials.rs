@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf, absolute};
 
-use concoord_os::intended_path;
+use concoord_os::expand_home;
 use nix::unistd::{AccessFlags, access};
 
 use crate::key_file::{KeyFileError, read_token};
@@ -31,9 +31,11 @@ impl Credentials {
     /// Selects the `given` file, or else that in [`KEY_FILE_VARIABLE`], or else the default file.
     #[must_use]
     pub fn find(given: Option<&Path>) -> Self {
-        let variable = env::var_os(KEY_FILE_VARIABLE).map(|path| intended_path(path.as_ref()));
+        let trimmed =
+            |path: &Path| expand_home(path.to_str().map_or(path, |it| it.trim().as_ref()));
+        let variable = env::var_os(KEY_FILE_VARIABLE).map(|path| trimmed(path.as_ref()));
         let variable = variable.filter(|path| !path.as_os_str().is_empty());
-        match given.map(intended_path).or(variable) {
+        match given.map(trimmed).or(variable) {
             // The file is read again later, when the process may have another current folder.
             Some(path) => Self::Named(absolute(&path).unwrap_or(path)),
             None => Self::Default,

@@ -21,7 +21,6 @@ use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use aws_lc_rs::{hkdf, rand};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
-use concoord_os::unpadded;
 use thiserror::Error;
 use zeroize::Zeroizing;
 
@@ -90,7 +89,7 @@ impl FromStr for ClusterKey {
     type Err = KeyError;
 
     fn from_str(text: &str) -> Result<Self, KeyError> {
-        let text = unpadded(text).strip_prefix(PREFIX).ok_or(KeyError::OtherText)?;
+        let text = text.trim().strip_prefix(PREFIX).ok_or(KeyError::OtherText)?;
         let (id, encoded) = text.split_once('-').ok_or(KeyError::Damaged)?;
         let decoded = BASE64.decode(encoded).map(Zeroizing::new).map_err(|_| KeyError::Damaged)?;
         let secret = decoded.as_slice().try_into().map_err(|_| KeyError::Damaged)?;

@@ -30,7 +30,7 @@ use std::path::{Path, PathBuf, absolute};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use concoord_os::{Destination, decode_text, folder_of as folder, unpadded};
+use concoord_os::{Destination, decode_text, folder_of as folder};
 use nix::unistd::geteuid;
 use tempfile::{NamedTempFile, PersistError};
 use thiserror::Error;
@@ -189,10 +189,15 @@ pub(crate) fn read_token(path: &Path) -> Result<Token, KeyFileError> {
 /// # Errors
 /// If the file can't be written, or contains keys.
 pub fn write_token(path: &Path, token: &Token) -> Result<(), KeyFileError> {
-    if path.is_file()
-        && File::open(path).and_then(read_text).is_ok_and(|it| it.contains(key::PREFIX))
-    {
-        return Err(Problem::HasKeys.of(path));
+    if path.is_file() {
+        match File::open(path).and_then(read_text) {
+            Ok(text) if text.contains(key::PREFIX) => return Err(Problem::HasKeys.of(path)),
+            // A file that can't be decoded may contain keys, too.
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                return Err(Problem::Io(error).of(path));
+            }
+            Ok(_) | Err(_) => {}
+        }
     }
     let text = Zeroizing::new(format!("{}\n", *token.to_text()));
     let user = User::current();
@@ -238,12 +243,15 @@ fn read(path: &Path, user: &User) -> Result<(Zeroizing<String>, Version), Proble
     Ok((read_text(file)?, Version::of(&found)))
 }
 
+/// Returns the text with `\n` for each kind of line end.
 fn read_text(from: impl Read) -> io::Result<Zeroizing<String>> {
     let mut bytes = Zeroizing::new(Vec::new());
     if from.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)? > FILE_BYTES_MAX {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
-    Ok(Zeroizing::new(decode_text(&bytes)))
+    let text = Zeroizing::new(decode_text(&bytes)?);
+    let text = Zeroizing::new(text.replace("\r\n", "\n"));
+    Ok(Zeroizing::new(text.replace('\r', "\n")))
 }
 
 /// Refuses a path that another user may have prepared: any user can create files, folders and links
@@ -261,11 +269,11 @@ fn check_path(path: &Path, user: &User) -> io::Result<()> {
 }
 
 fn is_entry(line: &str) -> bool {
-    !unpadded(line).is_empty() && !unpadded(line).starts_with('#')
+    !line.trim().is_empty() && !line.trim().starts_with('#')
 }
 
 fn is_token(line: &str) -> bool {
-    unpadded(line).starts_with(token::PREFIX)
+    line.trim().starts_with(token::PREFIX)
 }
 
 fn parse(text: &str) -> Result<KeyRing, Problem> {

@@ -42,17 +42,25 @@ fn read<T>(
     parse: impl FnOnce(&[u8]) -> Result<T, pem::Error>,
 ) -> Result<T, CertificateError> {
     let parsed = std::fs::read(path).map_err(pem::Error::Io).and_then(|bytes| {
-        let text = concoord_os::decode_text(&bytes);
+        let text = concoord_os::decode_text(&bytes).map_err(|_| {
+            let cause = format!("{}, since it is not valid UTF-8 or UTF-16", lacks(what));
+            pem::Error::Io(io::Error::other(cause))
+        })?;
         // The lines are indented if they were copied from a YAML file.
-        let lines = text.lines().flat_map(|line| [concoord_os::unpadded(line), "\n"]);
+        let lines = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty());
+        let lines = lines.flat_map(|line| [line, "\n"]);
         parse(lines.collect::<String>().as_bytes())
     });
     parsed.map_err(|mut error| {
         if matches!(error, pem::Error::NoItemsFound) {
-            error = pem::Error::Io(io::Error::other(format!("it has no {what} in the PEM format")));
+            error = pem::Error::Io(io::Error::other(lacks(what)));
         }
         CertificateError::File(path.into(), error)
     })
+}
+
+fn lacks(what: &str) -> String {
+    format!("it has no {what} in the PEM format")
 }
 
 /// Omits the words "I/O error", which the library puts before an error of the system.

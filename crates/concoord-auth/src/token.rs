@@ -39,7 +39,6 @@ use std::str::FromStr;
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
-use concoord_os::unpadded;
 use jiff::Timestamp;
 use thiserror::Error;
 use zeroize::Zeroizing;
@@ -122,7 +121,7 @@ impl FromStr for Token {
     type Err = TokenError;
 
     fn from_str(text: &str) -> Result<Self, TokenError> {
-        let text = unpadded(text).strip_prefix(PREFIX).ok_or(TokenError::OtherText)?;
+        let text = text.trim().strip_prefix(PREFIX).ok_or(TokenError::OtherText)?;
         let (id, encoded) = text.split_once('-').ok_or(TokenError::Incomplete)?;
         let bytes =
             BASE64.decode(encoded).map_err(|_| TokenError::Incomplete).map(Zeroizing::new)?;

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use concoord_os::{Destination, decode_text, folder_of, unpadded};
+use concoord_os::{Destination, decode_text, folder_of};
 use tempfile::NamedTempFile;
 
 /// The name of the access key id, here and in the environment.
@@ -43,7 +43,7 @@ impl KeyFile {
     pub fn get(&self, name: &str) -> io::Result<Option<String>> {
         let text = self.text()?;
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
-        Ok(value.map(|it| unpadded(it).to_owned()))
+        Ok(value.map(|it| it.trim().to_owned()))
     }
 
     /// Stores a value under that name.
@@ -74,7 +74,7 @@ impl KeyFile {
     fn text(&self) -> io::Result<String> {
         match fs::read(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-            bytes => Ok(decode_text(&bytes?)),
+            bytes => decode_text(&bytes?),
         }
     }
 }

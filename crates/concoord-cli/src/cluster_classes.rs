@@ -1,7 +1,6 @@
 //! Reads the classes of a cluster, and resolves their short names.
 
 use concoord::{Arguments, Client, Value};
-use concoord_os::unpadded;
 use concoord_protocol::builtin;
 use concoord_protocol::classes::{ClassList, Interfaces, NameError, Prefer};
 use concoord_protocol::code::Code;
@@ -22,7 +21,7 @@ pub(crate) fn dotted(
     name: &str,
     read: impl FnOnce() -> Result<Interfaces, Failure>,
 ) -> Result<String, Failure> {
-    let name = unpadded(name);
+    let name = name.trim();
     let only_built_in = Interfaces::default();
     let resolved = only_built_in.resolve(name, Prefer::BuiltIn)?;
     let is_dotted =
@@ -41,7 +40,7 @@ pub(crate) fn dotted(
 
 /// Returns the dotted name of a class that the cluster has.
 pub(crate) fn own(name: &str, client: &Client) -> Result<String, Failure> {
-    Ok(interfaces(client)?.find(unpadded(name), Prefer::Nothing)?.class.clone())
+    Ok(interfaces(client)?.find(name.trim(), Prefer::Nothing)?.class.clone())
 }
 
 /// Returns the interfaces and the former names. Every token may read them.

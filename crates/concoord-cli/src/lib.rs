@@ -265,7 +265,7 @@ where
 
 fn read_command_line(arguments: &[OsString]) -> Result<Program, clap::Error> {
     let command = examples::add_to(command_groups::add_to(Program::command()));
-    let command = parse::with_clean_values(command);
+    let command = parse::with_checked_paths(command);
     Program::from_arg_matches(&command.try_get_matches_from(arguments)?)
 }
 
@@ -299,6 +299,7 @@ fn run(
     script: Option<&OsString>,
     python: Option<PathBuf>,
 ) -> Result<u8, Failure> {
+    parse::check_variables()?;
     let own_program = || bench::program(script, python.as_deref());
     match program.command {
         Some(Command::Lock(options)) => return lock::lock(&options, &own_program()?),

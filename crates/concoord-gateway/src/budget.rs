@@ -82,7 +82,8 @@ impl Budget {
             Ok(Err(error)) => return Err(ProblemKind::BadRequest.with(error)),
             Err(_) => return Err(ProblemKind::BadRequest.with("the body did not arrive in time")),
         };
-        let text = crate::body::text(head, bytes.into())?;
+        let text = crate::body::text(head, &bytes)?;
+        drop(bytes);
 
         // Replace the reservation by the memory that the parsed arguments will take.
         let values = count_values(&text).map_err(|it| ProblemKind::BadRequest.with(it))?;

@@ -72,7 +72,7 @@ pub fn arguments(text: &str) -> Result<Arguments, String> {
     let json = parse(text, |error| {
         format!("the arguments are not valid JSON ({error}): write an array such as '[1, \"a\"]'")
     })?;
-    let written = text.trim_start_matches('\u{feff}').trim();
+    let written = text.trim();
     let mut arguments = Arguments::default();
     match json {
         Json::Array(items) => arguments.positional = values(&items)?,
@@ -86,7 +86,7 @@ pub fn arguments(text: &str) -> Result<Arguments, String> {
     Ok(arguments)
 }
 
-/// Parses JSON of a client. It may begin with a byte order mark.
+/// Parses JSON of a client.
 ///
 /// # Errors
 /// As for [`count_values`], and for other JSON than a `T`. `explain` makes that message.
@@ -94,7 +94,7 @@ pub fn parse<T: DeserializeOwned>(
     text: &str,
     explain: impl Fn(serde_json::Error) -> String,
 ) -> Result<T, String> {
-    let text = integers::readable(text.strip_prefix('\u{feff}').unwrap_or(text));
+    let text = integers::readable(text);
     count_values(&text)?;
     let mut parser = Deserializer::from_str(&text);
     // The depth is checked above.

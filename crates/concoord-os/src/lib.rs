@@ -71,7 +71,9 @@ pub use self::system::{
     signal_on_parent_death, track_descendants, watch_exit, without_address_randomization,
 };
 pub use self::user_durations::{parse_duration, parse_seconds};
-pub use self::user_text::{decode_text, intended_path, unpadded, unquoted, variable};
+pub use self::user_text::{
+    check_path, decode_text, expand_home, is_quoted, names_folder, variable,
+};
 
 /// Maximum connections that a local socket has not accepted yet.
 const BACKLOG: i32 = 1024;

@@ -1,112 +1,98 @@
-//! Reads text as people save and paste it.
-//!
-//! Windows PowerShell writes UTF-16, or UTF-8 with a byte order mark. Editors end lines with CRLF.
-//! `docker --env-file` keeps quotes and carriage returns in the value of a variable. All of these
-//! must give the same result as clean text.
+//! Reads the text files, environment variables and paths that users provide.
 
 use std::env;
+use std::io;
 use std::path::{Path, PathBuf};
 
-const BYTE_ORDER_MARK: char = '\u{feff}';
-
-/// Decodes the content of a text file: UTF-8, UTF-16, or else Latin-1. The lines of the result end
-/// with `\n`. It has no byte order marks, not even in the middle, where concatenated files have
-/// them.
+/// Decodes a text file. It is UTF-8, unless its byte order mark says UTF-16. The result lacks that
+/// mark, and is otherwise unchanged.
 ///
-/// The text may be a secret, so this makes no other copy of it.
-#[must_use]
-pub fn decode_text(bytes: &[u8]) -> String {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units = bytes.as_chunks().0.iter().copied().map(unit);
-        let chars = char::decode_utf16(units).map(|it| it.unwrap_or(char::REPLACEMENT_CHARACTER));
-        normalize(chars, bytes.len())
-    };
-    match (bytes, str::from_utf8(bytes)) {
-        ([0xff, 0xfe, ..] | [1..0x80, 0, ..], _) => utf16(u16::from_le_bytes),
-        ([0xfe, 0xff, ..] | [0, 1..0x80, ..], _) => utf16(u16::from_be_bytes),
-        (_, Ok(text)) => normalize(text.chars(), bytes.len()),
-        (_, Err(_)) => normalize(bytes.iter().copied().map(char::from), bytes.len()),
+/// # Errors
+/// [`io::ErrorKind::InvalidData`], if the bytes are not valid in that encoding.
+pub fn decode_text(bytes: &[u8]) -> io::Result<String> {
+    let (text, encoding, is_invalid) = encoding_rs::UTF_8.decode(bytes);
+    if is_invalid {
+        let cause = format!("the text is not valid {}: convert it to UTF-8", encoding.name());
+        return Err(io::Error::new(io::ErrorKind::InvalidData, cause));
     }
+    Ok(text.into_owned())
 }
 
-fn normalize(chars: impl Iterator<Item = char>, encoded_bytes: usize) -> String {
-    // No character takes more than twice its encoded size, so the string never moves.
-    let mut text = String::with_capacity(2 * encoded_bytes);
-    let mut follows_return = false;
-    for c in chars {
-        match c {
-            // `copy` of Windows ends a file with Ctrl-Z.
-            BYTE_ORDER_MARK | '\u{1a}' => continue,
-            '\n' if follows_return => {}
-            '\r' => text.push('\n'),
-            _ => text.push(c),
-        }
-        follows_return = c == '\r';
-    }
-    text
-}
-
-/// Removes blanks, line ends and invisible characters around a value.
-#[must_use]
-pub fn unpadded(text: &str) -> &str {
-    text.trim_matches(|c: char| c.is_whitespace() || matches!(c, BYTE_ORDER_MARK | '\u{200b}'))
-}
-
-/// Returns an environment variable without padding and quotes; `None` if that leaves nothing.
+/// Returns an environment variable without the blanks around it; `None` if that leaves nothing.
 #[must_use]
 pub fn variable(name: &str) -> Option<String> {
     let value = env::var_os(name)?;
-    Some(unquoted(&value.to_string_lossy()).to_owned()).filter(|value| !value.is_empty())
+    Some(value.to_string_lossy().trim().to_owned()).filter(|value| !value.is_empty())
 }
 
-/// Returns the file that a path means which no shell has seen: without padding and quotes, and with
-/// the home folder for `~`. If a file has exactly the given path, it is that file.
+/// Returns whether a value begins with a quote. `docker --env-file` passes quotes on, for example.
 #[must_use]
-pub fn intended_path(given: &Path) -> PathBuf {
-    let Some(text) = given.to_str().filter(|_| !given.exists()).map(unquoted) else {
-        return given.into();
-    };
-    let in_home =
-        Path::new(text).strip_prefix("~").ok().and_then(|rest| Some(env::home_dir()?.join(rest)));
-    in_home.unwrap_or_else(|| text.into())
+pub fn is_quoted(value: &str) -> bool {
+    value.starts_with(QUOTES)
 }
 
-/// Removes padding, and quotes that no shell has removed.
+/// Returns whether a text names a data folder, and not the addresses of replicas. Blanks and quotes
+/// before the path make no difference, so that [`check_path`] can explain them.
 #[must_use]
-pub fn unquoted(text: &str) -> &str {
-    let text = unpadded(text);
-    let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
-    inside('"').or_else(|| inside('\'')).unwrap_or(text)
+pub fn names_folder(place: &str) -> bool {
+    place.trim_start().trim_start_matches(QUOTES).starts_with(['.', '/', '~'])
 }
+
+/// Refuses a path with quotes or blanks around it. They are rarely meant as a part of the name, and
+/// a new folder would be created under that name.
+///
+/// # Errors
+/// The message says what to write. It omits the path, which may be a URL with a password.
+pub fn check_path(path: &Path) -> Result<(), &'static str> {
+    let text = path.to_string_lossy();
+    if is_quoted(&text) || text.trim() != text {
+        return Err("the path has quotes, blanks or a line end around it: remove them. If they \
+                    belong to the name of a folder, write it as ./NAME/");
+    }
+    Ok(())
+}
+
+/// Replaces a leading `~/` by the home folder. A shell does not do that in `--key=~/keys`.
+#[must_use]
+pub fn expand_home(path: &Path) -> PathBuf {
+    let in_home = path.strip_prefix("~").ok().and_then(|rest| Some(env::home_dir()?.join(rest)));
+    in_home.unwrap_or_else(|| path.into())
+}
+
+const QUOTES: [char; 2] = ['"', '\''];
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn encoding_and_line_ends_make_no_difference() {
-        let clean = "# Müller\n\nkey\n";
-        for mark in ["", "\u{feff}"] {
-            for end in ["\n", "\r\n", "\r"] {
-                let text = format!("{mark}{}", clean.replace('\n', end));
-                let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes);
-                assert_eq!(decode_text(text.as_bytes()), clean);
-                assert_eq!(decode_text(&Vec::from_iter(utf16(u16::to_le_bytes))), clean);
-                assert_eq!(decode_text(&Vec::from_iter(utf16(u16::to_be_bytes))), clean);
-            }
+    fn only_the_byte_order_mark_chooses_the_encoding() {
+        let text = "# Müller\r\n\u{feff}key\u{1a}";
+        let marked = format!("\u{feff}{text}");
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
+        let forms: [Vec<u8>; 4] =
+            [text.into(), marked.clone().into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)];
+        for bytes in forms {
+            assert_eq!(decode_text(&bytes).unwrap(), text);
         }
-        assert_eq!(decode_text(b"# M\xfcller\n\nkey\n\x1a"), clean);
-        assert_eq!(decode_text("\u{feff}a\n\u{feff}b".as_bytes()), "a\nb");
+        assert_eq!(decode_text(b"a\0b\0").unwrap(), "a\0b\0");
     }
 
     #[test]
-    fn path_is_cleaned_unless_it_exists() {
-        let folder = tempfile::tempdir().unwrap();
-        let (clean, padded) = (folder.path().join("keys"), folder.path().join("keys\r"));
-        assert_eq!(intended_path(&padded), clean);
-        assert_eq!(intended_path(Path::new(&format!("\"{}\" ", clean.display()))), clean);
-        assert_eq!(intended_path(Path::new("~/keys")), env::home_dir().unwrap().join("keys"));
-        std::fs::write(&padded, "").unwrap();
-        assert_eq!(intended_path(&padded), padded);
+    fn invalid_bytes_are_an_error_that_names_the_encoding() {
+        let cause = |bytes: &[u8]| decode_text(bytes).unwrap_err().to_string();
+        assert!(cause(b"M\xfcller").contains("not valid UTF-8"));
+        assert!(cause(b"\xff\xfea\0b").contains("not valid UTF-16LE"));
+    }
+
+    #[test]
+    fn path_with_quotes_or_blanks_around_it_is_refused() {
+        for text in ["\"./data\"", "'/data'", " ./data", "~/data\r"] {
+            assert!(names_folder(text) && check_path(Path::new(text)).is_err(), "{text}");
+        }
+        for text in ["./\"data\"/", "./data /", "/my data", "./parents'"] {
+            assert!(names_folder(text) && check_path(Path::new(text)).is_ok(), "{text}");
+        }
+        assert!(!names_folder("host:14000") && !names_folder("\"host:14000\""));
     }
 }

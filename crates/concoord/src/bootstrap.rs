@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use concoord_auth::{Credentials, Token, contains_secret};
-use concoord_os::{unpadded, variable};
+use concoord_os::variable;
 use concoord_protocol::address::Address;
 
 use crate::Error;
@@ -244,7 +244,7 @@ impl FromStr for Bootstrap {
 
 /// Returns the entries of a list with commas, without empty ones.
 fn split_list(list: &str) -> impl Iterator<Item = &str> {
-    list.split(',').map(unpadded).filter(|entry| !entry.is_empty())
+    list.split(',').map(str::trim).filter(|entry| !entry.is_empty())
 }
 
 /// Returns the path in which each `%XX` is replaced by its byte. A path need not be UTF-8.
@@ -369,7 +369,7 @@ mod tests {
         let expected = vec![address("127.0.0.1:14000"), name("example.org", Some(14001))];
         assert_eq!(parsed("127.0.0.1:14000, example.org:14001"), expected);
         assert_eq!(parsed(" 127.0.0.1 ,example.org:14001 "), expected);
-        assert_eq!(parsed("\u{feff}127.0.0.1,,example.org:14001,\r\n"), expected);
+        assert_eq!(parsed("127.0.0.1,,example.org:14001,\r\n"), expected);
         assert_eq!(parsed("counterdomain.com"), [name("counterdomain.com", None)]);
         assert_eq!(parsed("counter_1.example."), [name("counter_1.example.", None)]);
     }

@@ -68,7 +68,7 @@ pub(super) async fn builder(system: &SystemAccess, bucket: &str) -> io::Result<A
     let variables = env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let variables = variables.filter(|(name, _)| name.starts_with("AWS_"));
-    for (name, value) in profile_lines(&settings).into_iter().chain(variables) {
+    for (name, value) in profile_lines(&settings)?.into_iter().chain(variables) {
         // Ignore empty values: Docker Compose passes an unset variable as an empty one.
         if let Ok(setting) = name.to_ascii_lowercase().parse()
             && !value.trim().is_empty()
@@ -82,7 +82,7 @@ pub(super) async fn builder(system: &SystemAccess, bucket: &str) -> io::Result<A
     let has_variable = ["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"]
         .iter()
         .any(|name| settings.variable(name).is_some());
-    if !has_variable && let Some(endpoint) = endpoint_of_services(&settings) {
+    if !has_variable && let Some(endpoint) = endpoint_of_services(&settings)? {
         builder = builder.with_config(Setting::S3Endpoint, endpoint);
     }
     let endpoints =
@@ -130,42 +130,45 @@ fn client_options(settings: &Settings) -> io::Result<ClientOptions> {
 }
 
 /// Returns the text of the AWS configuration file that the environment variable `variable` names,
-/// or else of `~/.aws/{name}`. Returns an empty text if the file can't be read.
-fn file_text(settings: &Settings, variable: &str, name: &str) -> String {
+/// or else of `~/.aws/{name}`. Returns an empty text if the file can't be read, and an error
+/// if it can't be decoded.
+fn file_text(settings: &Settings, variable: &str, name: &str) -> io::Result<String> {
     let path = settings.variable(variable).map(PathBuf::from);
     let path = path.or_else(|| Some(env::home_dir()?.join(".aws").join(name)));
-    let bytes = path.and_then(|path| fs::read(path).ok()).unwrap_or_default();
-    concoord_os::decode_text(&bytes)
+    let Some(path) = path else { return Ok(String::new()) };
+    concoord_os::decode_text(&fs::read(&path).unwrap_or_default())
+        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
 }
 
 /// Returns the settings of the selected AWS profile as pairs of name and value, from the files
 /// `config` and `credentials`.
-fn profile_lines(settings: &Settings) -> Vec<(String, String)> {
+fn profile_lines(settings: &Settings) -> io::Result<Vec<(String, String)>> {
     let profile = settings.variable("AWS_PROFILE").unwrap_or_else(|| "default".into());
     let sections = [format!("profile {profile}"), profile];
     let mut lines = Vec::new();
     for (variable, name) in
         [("AWS_CONFIG_FILE", "config"), ("AWS_SHARED_CREDENTIALS_FILE", "credentials")]
     {
-        let file = Ini::load_from_str_noescape(&file_text(settings, variable, name));
+        let file = Ini::load_from_str_noescape(&file_text(settings, variable, name)?);
         let file = file.unwrap_or_default();
         for section in sections.iter().filter_map(|it| file.section(Some(it))) {
             lines.extend(section.iter().map(|(name, value)| (name.into(), value.into())));
         }
     }
-    lines
+    Ok(lines)
 }
 
 /// Returns the S3 endpoint from the section `[services NAME]` of the AWS configuration file, if the
 /// profile refers to such a section.
-fn endpoint_of_services(settings: &Settings) -> Option<String> {
-    let header = format!("[services {}]", settings.get("services")?);
-    let text = file_text(settings, "AWS_CONFIG_FILE", "config");
+fn endpoint_of_services(settings: &Settings) -> io::Result<Option<String>> {
+    let Some(services) = settings.get("services") else { return Ok(None) };
+    let header = format!("[services {services}]");
+    let text = file_text(settings, "AWS_CONFIG_FILE", "config")?;
     let section = text.lines().skip_while(|line| line.trim() != header).skip(1);
     let section = section.take_while(|line| !line.starts_with('['));
     let after_s3 = section.skip_while(|line| value_of("s3", line).is_none()).skip(1);
     let mut indented = after_s3.take_while(|line| line.starts_with([' ', '\t']));
-    indented.find_map(|line| value_of("endpoint_url", line)).map(Into::into)
+    Ok(indented.find_map(|line| value_of("endpoint_url", line)).map(Into::into))
 }
 
 fn value_of<'a>(name: &str, line: &'a str) -> Option<&'a str> {

@@ -58,7 +58,7 @@ struct Target {
 }
 
 fn class_and_method(text: &str) -> Result<(String, String), &'static str> {
-    let parts = concoord_os::unpadded(text).rsplit_once('.');
+    let parts = text.trim().rsplit_once('.');
     let parts = parts.filter(|(class, method)| !class.is_empty() && !method.is_empty());
     parts.map(|(class, method)| (class.into(), method.into())).ok_or("write it as Report.render")
 }

@@ -107,7 +107,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 
 /// Returns the name in the value of `--host`, which people also write with a port or as a URL.
 fn host_name(text: &str) -> &str {
-    let text = concoord_os::unpadded(text);
+    let text = text.trim();
     let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
     rest.split([':', '/']).next().unwrap_or(rest)
 }

@@ -4,7 +4,6 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::ControlFlow;
 
-use concoord_os::unpadded;
 use concoord_protocol::address::{Address, InvalidAddress};
 use concoord_server::observe::escape;
 use concoord_server::observe::logging::LINE_BYTES_MAX;
@@ -38,7 +37,7 @@ pub(crate) struct Options {
 
 /// Parses the address at which a replica finds its logger. Its host or its port may be omitted.
 pub(crate) fn address(text: &str) -> Result<Address, InvalidAddress> {
-    let text = unpadded(text);
+    let text = text.trim();
     match text.strip_prefix(':').unwrap_or(text).parse() {
         Ok(port) => Ok((Ipv4Addr::LOCALHOST, port).into()),
         Err(_) => text.parse().or_else(|_| format!("{text}:{PORT}").parse()),

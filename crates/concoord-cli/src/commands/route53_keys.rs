@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{self, BufRead, Read};
 
-use concoord_os::{decode_text, unpadded};
+use concoord_os::decode_text;
 use concoord_route53::{KEY_ID, KeyFile, SECRET_KEY};
 
 use crate::exit::Failure;
@@ -65,16 +65,8 @@ fn store(name: &str, value: &str, added: &str) -> Result<(), Failure> {
 
 /// Returns the value, or the first line of standard input if the value is `-`.
 fn value(given: &str, name: &str) -> Result<String, Failure> {
-    let mut line = Vec::new();
-    if given == "-" {
-        // UTF-16 takes twice the space.
-        let mut input = io::stdin().lock().take(4 * BYTES_MAX as u64);
-        input.read_until(b'\n', &mut line).map_err(Failure::failed)?;
-    } else {
-        line.extend(given.bytes());
-    }
-    let text = decode_text(&line);
-    let text = unpadded(&text);
+    let text = if given == "-" { read_line()? } else { given.to_owned() };
+    let text = text.trim();
     if text.is_empty()
         || text.len() > BYTES_MAX
         || !text.bytes().all(|byte| byte.is_ascii_graphic())
@@ -83,6 +75,18 @@ fn value(given: &str, name: &str) -> Result<String, Failure> {
         return Err(Failure::usage(text));
     }
     Ok(text.to_owned())
+}
+
+fn read_line() -> Result<String, Failure> {
+    // UTF-16 takes twice the space.
+    let mut input = io::stdin().lock().take(4 * BYTES_MAX as u64);
+    let mut line = Vec::new();
+    input.read_until(b'\n', &mut line).map_err(Failure::failed)?;
+    if line.starts_with(b"\xff\xfe") {
+        // In little-endian UTF-16, a line end has one more byte.
+        input.take(1).read_to_end(&mut line).map_err(Failure::failed)?;
+    }
+    decode_text(&line).map_err(|error| Failure::usage(format!("standard input: {error}")))
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 
 use concoord::Bootstrap;
 use concoord::transport::is_folder_address;
-use concoord_os::unpadded;
 use concoord_protocol::address::Address;
 use concoord_server::net::own_address::local_address;
 
@@ -29,7 +28,7 @@ pub(crate) struct AddressOptions {
     ///
     /// With this option, the replica listens on all addresses and on this port, unless -a or -p say
     /// otherwise.
-    #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| unpadded(text).parse::<Address>())]
+    #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| text.trim().parse::<Address>())]
     advertise: Option<Address>,
 }
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use concoord::{Bootstrap, Error};
 use concoord_auth::Credentials;
+use concoord_os::{expand_home, names_folder};
 use concoord_server::storage::closed_folder::ClosedFolder;
 
 /// The default of `--boot`: the address of the first replica on this host.
@@ -77,10 +78,9 @@ impl KeyOption {
     }
 }
 
-/// Returns the folder that a value of `-b` names, or `None` if the value names replicas. The Python package
-/// has already cleaned the value, and has expanded `~`.
+/// Returns the folder that a value of `-b` names, or `None` if the value names replicas.
 pub(crate) fn folder_in(boot: &str) -> Option<PathBuf> {
-    if boot.starts_with(['.', '/']) { Some(Path::new(boot).components().collect()) } else { None }
+    names_folder(boot).then(|| expand_home(Path::new(boot)).components().collect())
 }
 
 /// Adds the option `key` to a bootstrap.

@@ -109,7 +109,7 @@ impl EtcdOptions {
 }
 
 fn grant(text: &str) -> Result<(String, String), &'static str> {
-    match concoord_os::unpadded(text).split_once('=') {
+    match text.trim().split_once('=') {
         Some((name, prefix)) if !name.is_empty() => Ok((name.into(), prefix.into())),
         _ => Err(
             "write a common name and a prefix, such as patroni=/service/, or apiserver= for all keys",
@@ -118,7 +118,7 @@ fn grant(text: &str) -> Result<(String, String), &'static str> {
 }
 
 fn url(text: &str) -> Result<String, &'static str> {
-    let text = concoord_os::unpadded(text).trim_end_matches('/');
+    let text = text.trim().trim_end_matches('/');
     match text.split_once("://") {
         Some(("http" | "https", address))
             if text.len() <= URL_BYTES_MAX && address.parse::<Address>().is_ok() =>

@@ -2,11 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 
-use concoord_os::unpadded;
-
 /// Parses `HOST:PORT`. A port alone is one of 127.0.0.1, and `:PORT` stands for all addresses.
 pub(crate) fn host_and_port(text: &str) -> Result<SocketAddr, &'static str> {
-    let text = unpadded(text);
+    let text = text.trim();
     let parse = || {
         let (mut address, port) = match text.rsplit_once(':') {
             None => ((Ipv4Addr::LOCALHOST, 0).into(), text),
@@ -23,7 +21,7 @@ pub(crate) fn host_and_port(text: &str) -> Result<SocketAddr, &'static str> {
 
 /// Parses an IP address or a name. The result has the port 0.
 pub(crate) fn host(text: &str) -> Result<SocketAddr, &'static str> {
-    look_up(unpadded(text))
+    look_up(text.trim())
         .ok_or("write an address of this host without a port, such as 127.0.0.1, ::1 or localhost")
 }
 

@@ -1,39 +1,78 @@
 //! Parses the values of options that several commands have.
 
 use std::any::TypeId;
+use std::ffi::OsStr;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::builder::{
     PathBufValueParser, PossibleValue, PossibleValuesParser, StringValueParser, TypedValueParser,
 };
+use clap::error::ErrorKind;
 use concoord::Bootstrap;
-use concoord_os::{intended_path, parse_seconds, unpadded, unquoted};
+use concoord_auth::KEY_FILE_VARIABLE;
+use concoord_os::{check_path, expand_home, is_quoted, names_folder, parse_seconds, variable};
 use concoord_protocol::message::CacheLimit;
 use concoord_protocol::package_rule::PackageRule;
 use concoord_server::HISTORY_BYTES_MIN;
+use concoord_server::observe::logging::FILTER_VARIABLE;
 
 use crate::exit::Failure;
 
 /// How long a command may take to look up names.
 pub(crate) const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Makes a command and its subcommands clean all paths, and the value of `--boot`. Unit files and
-/// `.env` files pass quotes, `~` and carriage returns on.
-pub(crate) fn with_clean_values(command: clap::Command) -> clap::Command {
-    let path = |given: PathBuf| {
-        Some(intended_path(&given)).filter(|it| !it.as_os_str().is_empty()).ok_or("write a path")
+/// Makes a command and its subcommands check all paths, also a folder in `--boot`.
+pub(crate) fn with_checked_paths(command: clap::Command) -> clap::Command {
+    let boot = |text: String| {
+        if names_folder(&text) {
+            check_path(Path::new(&text))?;
+        }
+        Ok::<_, &str>(text.trim().to_owned())
     };
-    command.mut_subcommands(with_clean_values).mut_args(|option| {
+    command.mut_subcommands(with_checked_paths).mut_args(|option| {
         if option.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
-            option.value_parser(PathBufValueParser::new().try_map(path))
+            option.value_parser(PathParser)
         } else if option.get_id() == "boot" {
-            option.value_parser(StringValueParser::new().map(|it| unquoted(&it).to_owned()))
+            option.value_parser(StringValueParser::new().try_map(boot))
         } else {
             option
         }
     })
+}
+
+/// Parses a path. Its errors omit the value, which may be the URL of an archive with a password.
+#[derive(Clone)]
+struct PathParser;
+
+impl TypedValueParser for PathParser {
+    type Value = PathBuf;
+
+    fn parse_ref(
+        &self,
+        command: &clap::Command,
+        option: Option<&clap::Arg>,
+        value: &OsStr,
+    ) -> Result<PathBuf, clap::Error> {
+        let path = PathBufValueParser::new().parse_ref(command, option, value)?;
+        check_path(&path).map_err(|advice| {
+            let option = option.map(ToString::to_string).unwrap_or_default();
+            let text = format!("invalid value for '{option}': {advice}\n");
+            clap::Error::raw(ErrorKind::ValueValidation, text).with_cmd(command)
+        })?;
+        Ok(expand_home(&path))
+    }
+}
+
+/// Refuses quotes around those variables that would otherwise get another meaning without an error.
+pub(crate) fn check_variables() -> Result<(), Failure> {
+    for name in [KEY_FILE_VARIABLE, FILTER_VARIABLE, "CONCOORD_FORCE_TLS"] {
+        if variable(name).is_some_and(|value| is_quoted(&value)) {
+            return Err(Failure::usage(format!("the value of {name} has quotes: remove them")));
+        }
+    }
+    Ok(())
 }
 
 /// Parses a port other than 0.
@@ -43,7 +82,7 @@ pub(crate) fn port(text: &str) -> Result<u16, &'static str> {
 
 /// Parses a port, where 0 means any free one.
 pub(crate) fn port_or_any(text: &str) -> Result<u16, &'static str> {
-    unquoted(text).parse().or(Err("write a port up to 65535, or 0 for any free one"))
+    text.trim().parse().or(Err("write a port up to 65535, or 0 for any free one"))
 }
 
 /// Parses how long to wait for others. With 0, a command tries once.
@@ -67,7 +106,7 @@ pub(crate) fn grace(text: &str) -> Result<Duration, String> {
 
 /// Parses a size. A number without a unit is bytes.
 pub(crate) fn size(text: &str) -> Result<u64, String> {
-    let size = unpadded(text).parse::<bytesize::ByteSize>();
+    let size = text.trim().parse::<bytesize::ByteSize>();
     size.map(|size| size.as_u64()).map_err(|_| "write a size, such as 128MiB or 2GB".into())
 }
 
@@ -86,7 +125,7 @@ pub(crate) fn history_limit(text: &str) -> Result<u64, String> {
 
 /// Parses the value of `--cache`: a size, or a number of objects as in `10 objects`.
 pub(crate) fn cache_limit(text: &str) -> Result<CacheLimit, String> {
-    match unpadded(text).strip_suffix("objects").and_then(|count| count.trim().parse().ok()) {
+    match text.trim().strip_suffix("objects").and_then(|count| count.trim().parse().ok()) {
         Some(count) => Ok(CacheLimit::Objects(count)),
         None => size(text).map(CacheLimit::Bytes),
     }

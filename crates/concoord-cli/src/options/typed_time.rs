@@ -18,7 +18,7 @@ pub(crate) fn time_ms(text: &str) -> Result<u64, String> {
 /// Parses a time or an age. A time without a zone or offset is in the local time zone. A time of
 /// day without a date means its most recent occurrence, today or yesterday.
 fn parse_time(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
-    let text = concoord_os::unquoted(text).trim();
+    let text = text.trim();
     if let Ok(time) = text.parse() {
         return Some(time);
     }

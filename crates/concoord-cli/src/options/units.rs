@@ -3,8 +3,6 @@
 
 use std::time::Duration;
 
-use concoord_os::unpadded;
-
 use super::parse::{seconds, wait};
 use crate::output::note;
 
@@ -36,7 +34,7 @@ impl Retention {
 
     fn new(time: Duration, text: &str) -> Self {
         let is_number = |text: &str| text.trim().parse::<f64>().is_ok();
-        let text = unpadded(text);
+        let text = text.trim();
         let may_be_days = is_number(text) && time.as_secs() < PLAIN_SECONDS_MIN;
         let may_be_months = text.strip_suffix('m').is_some_and(is_number);
         Self { time, is_doubtful: !time.is_zero() && (may_be_days || may_be_months) }

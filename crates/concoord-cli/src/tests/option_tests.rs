@@ -12,7 +12,7 @@ use crate::options::units::Retention;
 
 /// Returns each option that takes a value, with a name for messages.
 fn options() -> Vec<(String, Arg)> {
-    let mut program = parse::with_clean_values(Program::command());
+    let mut program = parse::with_checked_paths(Program::command());
     program.build();
     let (mut commands, mut options) = (vec![&program], Vec::new());
     while let Some(command) = commands.pop() {
@@ -144,22 +144,26 @@ fn each_address_to_listen_on_may_be_a_name() {
 }
 
 #[test]
-fn each_path_port_and_bootstrap_may_have_quotes_and_padding() {
+fn each_path_with_quotes_or_blanks_around_it_is_refused() {
     let mut paths = 0;
     for (name, option) in &options() {
         if has_type::<PathBuf>(option) {
             paths += 1;
-            assert_eq!(value(option, "\"a b\"\r"), Some(PathBuf::from("a b")), "{name}");
+            assert_eq!(value(option, "a b"), Some(PathBuf::from("a b")), "{name}");
             assert_eq!(value(option, "~/a"), std::env::home_dir().map(|it| it.join("a")), "{name}");
-            assert!(parse(option, "''").is_err(), "{name}");
+            for text in ["\"s3://a:secret@b\"", "'a'", "a\r", " a"] {
+                let error = parse(option, text).unwrap_err().to_string();
+                assert!(error.contains("remove them") && !error.contains("secret"), "{name}");
+            }
         } else if option.get_long() == Some("boot") {
-            assert_eq!(value(option, "\"a:1\"\r"), Some(String::from("a:1")), "{name}");
+            assert_eq!(value(option, " a:1\r"), Some(String::from("a:1")), "{name}");
+            assert!(parse(option, "'./a'").is_err() && parse(option, "./a\r").is_err(), "{name}");
         } else if has_type::<u16>(option) && value_name(option) == "PORT" {
             assert_eq!(value(option, "14000\r"), Some(14000_u16), "{name}");
         }
     }
     assert!(paths > 20, "{paths}");
-    let arguments = ["concoord", "export", "-b", "'a:1'"].map(OsString::from);
+    let arguments = ["concoord", "export", "-b", "a:1 "].map(OsString::from);
     assert!(format!("{:?}", read_command_line(&arguments).unwrap()).contains(r#"boot: "a:1""#));
 }
 

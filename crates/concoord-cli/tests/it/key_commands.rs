@@ -211,16 +211,16 @@ fn mistakes_that_would_leave_a_credential_valid_or_lose_a_key_are_errors() {
 fn paths_variables_and_json_are_read_as_people_write_them() {
     let files = Files::new();
     let (key, audit) = (files.path("R&D/keys"), files.path("audit"));
-    let padded = [("CONCOORD_LOG", "\"warn, concoord_server=info\"\r"), ("CONCOORD_DNS", "::1,\r")];
+    let padded = [("CONCOORD_LOG", "warn, concoord_server=info\r"), ("CONCOORD_DNS", "::1,\r")];
     let host = Host::with(padded.map(|(name, value)| (name.into(), value.into())).into());
     let replica = host.start(&["--key", &key, "--audit-log", &audit]);
     assert!(replica.log().contains("NEW CLUSTER"), "{}", replica.log());
     let run = |line: &str| files.run(&format!("{line} -b {},", replica.address));
     files.run("key client web --call Counter/* --key R&D/keys -o R&D/web").unwrap();
-    run("call increment \u{feff}[]\r\n --key R&D/web").unwrap();
+    run("call increment []\r\n --key R&D/web").unwrap();
 
     let mut denied = concoord(&["call", "get", "--class", "Map", "--name", "\u{9b}\u{202e}"]);
-    denied.env("CONCOORD_KEY_FILE", format!("'{}' \r", files.path("R&D/web")));
+    denied.env("CONCOORD_KEY_FILE", format!("{} \r", files.path("R&D/web")));
     let denied = denied.args(["-b", &replica.address.to_string()]).output().unwrap();
     assert!(String::from_utf8_lossy(&denied.stderr).contains("web has no right"), "{denied:?}");
     let audit = fs::read_to_string(audit).unwrap();

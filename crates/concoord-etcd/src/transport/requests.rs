@@ -224,7 +224,7 @@ impl JsonSplitter {
                 (Place::Outside, b'}' | b']') => {
                     let message = self.buffer.split_to(self.scanned).freeze();
                     *self = Self { buffer: self.buffer.split(), ..Self::default() };
-                    return Ok(Some(without_byte_order_mark(message)));
+                    return Ok(Some(message));
                 }
                 _ => {}
             }
@@ -242,12 +242,6 @@ impl JsonSplitter {
     fn rest(&mut self) -> Option<Bytes> {
         Some(std::mem::take(self).buffer.freeze()).filter(|rest| !rest.trim_ascii().is_empty())
     }
-}
-
-fn without_byte_order_mark(message: Bytes) -> Bytes {
-    message
-        .strip_prefix("\u{feff}".as_bytes())
-        .map_or_else(|| message.clone(), |it| message.slice_ref(it))
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ fn expensive_arguments_are_refused() {
 #[test]
 fn integers_are_read_as_in_python() {
     let large = "-123456789012345678901234567890";
-    let read = arguments(&format!("\u{feff}[-0,{large},\"-0\",-0.0,1e-0]")).unwrap().positional;
+    let read = arguments(&format!("[-0,{large},\"-0\",-0.0,1e-0]")).unwrap().positional;
     let expected = format!(r#"[0,{{"$int":"{large}"}},"-0",-0.0,1.0]"#);
     assert_eq!(AsJson(&Value::List(read)).to_string(), expected);
     for text in ["-00", "--0", "1 -0", &format!("0{}", u64::MAX), &format!("{{{large}:1}}")] {

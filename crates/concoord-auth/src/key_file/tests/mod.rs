@@ -195,14 +195,28 @@ fn client_connects_with_a_token_or_as_an_operator() {
 }
 
 /// Returns the line as editors and shells save it.
-fn saved_forms(line: &str) -> [Vec<u8>; 4] {
+fn saved_forms(line: &str) -> [Vec<u8>; 3] {
     let marked = format!("\u{feff}{line} \r\n");
     [
         marked.clone().into(),
         marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         format!("# A comment.\r\r\t{line}\u{a0}").into(),
-        [b"# M\xfcller\n", line.as_bytes()].concat(),
     ]
+}
+
+#[test]
+fn file_that_is_not_utf_8_is_refused_and_not_replaced() {
+    let (_home, path) = home();
+    let key = KeyStore::load_or_create(&path).unwrap().ring().primary().clone();
+    let web = Token::sign(&key, &"client web; read *".parse().unwrap()).unwrap();
+    let bytes = [b"# M\xfcller\n", key.to_text().as_bytes()].concat();
+    fs::write(&path, &bytes).unwrap();
+    let errors = [KeyStore::load_or_create(&path).map(drop), write_token(&path, &web)];
+    for error in errors.map(|it| it.unwrap_err().to_string()) {
+        assert!(error.contains(path.to_str().unwrap()), "{error}");
+        assert!(error.contains("not valid UTF-8"), "{error}");
+    }
+    assert_eq!(fs::read(&path).unwrap(), bytes);
 }
 
 #[test]

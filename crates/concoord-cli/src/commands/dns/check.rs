@@ -124,7 +124,7 @@ fn to_json(domain: &str, found: &Delegation, problems: &[String]) -> Value {
 
 /// Parses an IP address with or without a port.
 fn resolver(text: &str) -> Result<SocketAddr, String> {
-    let text = concoord_os::unpadded(text);
+    let text = text.trim();
     let without_port = || text.trim_matches(['[', ']']).parse().map(|ip| SocketAddr::new(ip, PORT));
     let address = text.parse().or_else(|_| without_port());
     address.map_err(|_| "write an IP address, such as 127.0.0.1 or [::1]:5353".into())
