@@ -266,6 +266,11 @@ def test_upgrade_keeps_units_waiters_and_timers_of_2_0(cluster_of_2_0, tmp_path)
         assert limiter.text() == "0 keys, 0 waiting"
 
 
+def test_cluster_stores_no_source_of_the_other_ready_made_classes(cluster, tmp_path):
+    subprocess.run([*CONCOORD, "classes", "--write", tmp_path, "-b", cluster.address], check=True)
+    assert {it.name for it in tmp_path.rglob("*.py")} == {"ratelimiter.py", "_migrations.py"}
+
+
 def test_next_request_restores_dropped_timers(tmp_path):
     (tmp_path / "limits.py").write_text(
         "import concoord\n"
