@@ -4,7 +4,8 @@ Each `migrate_` function takes an object of any release directly to the present 
 present one unchanged. Stored timers stay, so a class must keep the methods that they name.
 
 A cluster stores each module that its ready-made classes import when they are loaded. This module
-imports the others only inside functions, so a cluster with only `RateLimiter` stores no job code.
+imports the parts of `Jobs` only inside functions, so a cluster with only `RateLimiter` stores none
+of them. It imports no hosted class, since those import this module.
 """
 
 # ruff: noqa: SLF001 - these functions are parts of the classes
@@ -19,11 +20,6 @@ import concoord
 if TYPE_CHECKING:
     from concoord.object._joblines import Lines
     from concoord.object._jobterms import Place
-    from concoord.object.jobpage import JobPage
-    from concoord.object.jobs import Jobs
-    from concoord.object.ratelimiter import RateLimiter
-    from concoord.object.schedule import Schedule
-    from concoord.object.storedjob import StoredJob
 
 CONVERTED_MAX = 200
 """One timer of a `Conversion` handles so many jobs or pages."""
@@ -41,27 +37,23 @@ def call_when_lost(session: int) -> int | None:
         return None
 
 
-def migrate_limiter(limiter: RateLimiter) -> None:
-    """Give a basis to the keys that release 2.0 has stored, and watch its waiters."""
-    from concoord.object.ratelimiter import UNKNOWN_NS, _now_ns
-
-    bases, unknown = getattr(limiter, "bases", {}), (_now_ns(), UNKNOWN_NS)
-    limiter.bases = {key: bases.get(key, unknown) for key in limiter.tats}
+def migrate_limiter(limiter: Any, basis: tuple[int, int]) -> None:
+    """Give this basis to the keys that release 2.0 has stored, and watch its waiters."""
+    bases = getattr(limiter, "bases", {})
+    limiter.bases = {key: bases.get(key, basis) for key in limiter.tats}
     limiter._watch_sessions()
 
 
-def migrate_schedule(schedule: Schedule) -> None:
-    """Add the attributes that releases 2.0 to 2.2 lack, and watch the sessions of 2.0."""
-    from concoord.object.schedule import Schedule, Span
-
-    vars(schedule).update({**vars(Schedule()), **vars(schedule)})
+def migrate_schedule(schedule: Any, new: object, span_class: type) -> None:
+    """Add the attributes of `new` that releases 2.0 to 2.2 lack, and watch the sessions of 2.0."""
+    vars(schedule).update({**vars(new), **vars(schedule)})
     if schedule.rule is not None and schedule.new_rule_due_ms and not schedule.backlog:
-        schedule.backlog = [Span(schedule.rule, None, schedule.due_ms, schedule.due_ms)]
+        schedule.backlog = [span_class(schedule.rule, None, schedule.due_ms, schedule.due_ms)]
     schedule._note_first_task()
     schedule._watch_sessions()
 
 
-def migrate_queue(queue: Jobs) -> None:
+def migrate_queue(queue: Any) -> None:
     """Convert the calls of `take` that wait, and begin the `Conversion` of a queue of 2.1."""
     from concoord.object._joblines import Lines
 
@@ -76,7 +68,7 @@ def migrate_queue(queue: Jobs) -> None:
         concoord.call_later(0, "_convert")
 
 
-def migrate_job(stored: StoredJob) -> None:
+def migrate_job(stored: Any) -> None:
     """Convert a job of release 2.1, which has kept its values and steps in attributes."""
     from concoord.object._jobsteps import Steps
     from concoord.object._jobterms import SIGNAL, SLEEPING, TRUSTED, Step, Wait
@@ -117,7 +109,7 @@ class Conversion:
     becomes ready to the conversion, unless that has passed its place, so no job overtakes another.
     """
 
-    def __init__(self, *roots: JobPage) -> None:
+    def __init__(self, *roots: Any) -> None:
         """Begin with the roots of the trees."""
         self.states = ["running", "ready"]
         self.start: tuple[Any, ...] = ()
@@ -128,16 +120,14 @@ class Conversion:
         """Return whether the conversion will find this ready job."""
         return "running" in self.states or ("ready" in self.states and job.order >= self.start)
 
-    def advance(self, index: concoord.Index, lines: Lines) -> bool:
+    def advance(self, index: concoord.Index, lines: Lines, page_class: type[Any]) -> bool:
         """Do the next part. Return whether more remains."""
-        from concoord.object.jobpage import JobPage
-
         if self.states:
             self._read_jobs(index, lines)
         else:
             names, self.pages = self.pages[-CONVERTED_MAX:], self.pages[:-CONVERTED_MAX]
             for name in names:
-                self.pages += concoord.get(JobPage, name).drain()
+                self.pages += concoord.get(page_class, name).drain()
         return bool(self.states or self.pages)
 
     def _read_jobs(self, index: concoord.Index, lines: Lines) -> None:

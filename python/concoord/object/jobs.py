@@ -468,7 +468,7 @@ class Jobs:
 
     @concoord.atomic
     def _convert(self) -> None:
-        if self.conversion and self.conversion.advance(StoredJob.by_state, self.lines):
+        if self.conversion and self.conversion.advance(StoredJob.by_state, self.lines, JobPage):
             concoord.call_later(0, "_convert")
         else:
             self.conversion = None

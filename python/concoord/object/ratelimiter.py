@@ -163,7 +163,7 @@ class RateLimiter:
 
     def __concoord_migrate__(self) -> None:
         """Convert a limiter that an earlier release has stored."""
-        _migrations.migrate_limiter(self)
+        _migrations.migrate_limiter(self, (_now_ns(), UNKNOWN_NS))
 
     def __concoord_cancelled__(self, command: Command) -> None:
         """Forget a waiter that has stopped waiting. It has used nothing of the limit."""

@@ -336,7 +336,7 @@ class Schedule:
 
     def __concoord_migrate__(self) -> None:
         """Convert a schedule that an earlier release has stored."""
-        _migrations.migrate_schedule(self)
+        _migrations.migrate_schedule(self, Schedule(), Span)
 
     def __concoord_cancelled__(self, command: Command) -> None:
         """Forget a waiter that has stopped waiting."""
