@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -8,7 +9,9 @@ from pathlib import Path
 
 import pytest
 from support import tutorial
+from support.machine import Machine
 from support.pages import blocks
+from support.waiting import until
 
 
 def own_network() -> list[str]:
@@ -44,3 +47,24 @@ def test_commands_and_code_of_the_tutorial_work() -> None:
         )
     script = Path(tutorial.__file__)
     subprocess.run([*network, sys.executable, script], check=True)
+
+
+def test_queries_of_the_tutorial_find_both_name_servers() -> None:
+    with Machine() as machine:
+        # This stands for the delegation of the domain.
+        machine.run("root", "rm -f /etc/resolv.conf; echo nameserver 127.0.0.1 >/etc/resolv.conf")
+        for command in tutorial.NAME_SERVERS:
+            machine.start("ann", command)
+
+        def answer(query: str) -> str:
+            output = machine.run("ann", query)
+            return output.partition(";; ANSWER SECTION:")[2].partition("\n\n")[0]
+
+        def has_both_ports(query: str) -> bool:
+            return {"14000", "14001"} <= set(re.findall(r"1400\d", answer(query)))
+
+        until(lambda: has_both_ports("dig -t srv _concoord._tcp.counterdomain.com"))
+        until(lambda: has_both_ports("dig -t txt counterdomain.com"))
+        until(lambda: has_both_ports("dig -t txt counterdomain.com @127.0.0.1"))
+        assert answer("dig -t a counterdomain.com").split()[-2:] == ["A", "127.0.0.1"]
+        assert "NS" in answer("dig -t ns counterdomain.com").split()
