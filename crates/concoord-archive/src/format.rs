@@ -89,7 +89,7 @@ pub(crate) fn from_pieces(pieces: &[Piece], parent: &[u8]) -> Option<Bytes> {
 
 /// Returns a file without its signature and its checksum.
 pub(crate) fn encode(content: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(content, [MAGIC, &[FORMAT]].concat())
+    postcard::serialize_with_flavor(content, [MAGIC, &[FORMAT]].concat())
         .expect("encoding into memory can't fail")
 }
 

@@ -2,11 +2,14 @@
 
 #![expect(missing_docs, reason = "the text of each variant describes it")]
 
+use std::convert::Infallible;
+
 use concoord_protocol::address::Address;
 use concoord_protocol::code::UpgradeError;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::version::UnsupportedVersion;
 use concoord_store::StoreError;
+use postcard::{DecodeError, DeserializerError, UnexpectedEnd};
 use thiserror::Error;
 
 /// Why a replica can't start or continue.
@@ -28,8 +31,8 @@ pub enum FatalError {
     OlderPeer(Address),
     #[error("the persisted view contains no voter: `concoord rebuild` sets the data folder aside")]
     NoVoter,
-    #[error("entry {0} can't be decoded: {1}")]
-    InvalidEntry(u64, postcard::Error),
+    #[error("entry {0} can't be decoded: {why}", why = why_undecodable(.1))]
+    InvalidEntry(u64, PostcardError),
     #[error("this replica can't host the cluster's objects: {0}")]
     WorkerRestore(ExternalError),
     #[error("{0}; this replica stops")]
@@ -52,12 +55,14 @@ pub enum FatalError {
 /// Why a snapshot, or an object in it, can't be restored.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RestoreError {
-    #[error("the snapshot can't be read: {0}")]
-    InvalidState(postcard::Error),
-    #[error("the state can't be read: {0}")]
-    InvalidObject(postcard::Error),
-    #[error("the snapshot of a witness can't be read: {0}")]
-    InvalidView(postcard::Error),
+    #[error("the snapshot can't be read: {}", why_undecodable(.0))]
+    InvalidState(PostcardError),
+    #[error("the state can't be read: {}", why_undecodable(.0))]
+    InvalidObject(PostcardError),
+    #[error("the state can't be read: The original data was not well encoded")]
+    InvalidItems,
+    #[error("the snapshot of a witness can't be read: {}", why_undecodable(.0))]
+    InvalidView(PostcardError),
     #[error("{0}. `concoord rebuild` sets the data folder aside")]
     Store(#[from] StoreError),
     #[error("the snapshot contains an invalid view")]
@@ -107,8 +112,57 @@ pub enum ReplayError {
     MissingVote,
     #[error("invalid index {index} or term {term} in the log")]
     InvalidPosition { index: u64, term: u64 },
-    #[error("entry {0} can't be read: {1}")]
-    InvalidChange(u64, postcard::Error),
-    #[error("a view can't be read: {0}")]
-    InvalidView(postcard::Error),
+    #[error("entry {0} can't be read: {why}", why = why_undecodable(.1))]
+    InvalidChange(u64, PostcardError),
+    #[error("a view can't be read: {}", why_undecodable(.0))]
+    InvalidView(PostcardError),
+}
+
+/// Why postcard can't decode some bytes.
+pub type PostcardError = DeserializerError<UnexpectedEnd, Infallible>;
+
+/// A restore into a running cluster raises the text of a [`RestoreError`], and its replay must raise
+/// the same. So these texts never change, whatever the library calls its errors.
+const fn why_undecodable(error: &PostcardError) -> &'static str {
+    let DeserializerError::Decode(error) = error else {
+        return if matches!(error, DeserializerError::Custom(_)) {
+            "Serde Deserialization Error"
+        } else {
+            "This is a feature that PostCard will never implement"
+        };
+    };
+    match error {
+        DecodeError::Pop(_) => "Hit the end of buffer, expected more data",
+        DecodeError::BadVarint => {
+            "Found a varint that didn't terminate. Is the usize too big for this platform?"
+        }
+        DecodeError::BadBool => "Found a bool that wasn't 0 or 1",
+        DecodeError::BadOption => "Found an Option discriminant that wasn't 0 or 1",
+        DecodeError::BadUtf8 => "Tried to parse invalid utf-8",
+        DecodeError::BadChar => "Found an invalid unicode char",
+        _ => "The original data was not well encoded",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> String {
+        RestoreError::InvalidObject(postcard::from_bytes::<T>(bytes).err().unwrap()).to_string()
+    }
+
+    #[test]
+    fn undecodable_state_has_the_texts_of_stored_replies() {
+        for (text, why) in [
+            (text::<u32>(&[0x80]), "Hit the end of buffer, expected more data"),
+            (text::<bool>(&[2]), "Found a bool that wasn't 0 or 1"),
+            (text::<Option<u8>>(&[2]), "Found an Option discriminant that wasn't 0 or 1"),
+            (text::<String>(&[1, 0xff]), "Tried to parse invalid utf-8"),
+            (text::<char>(&[1, 0xff]), "Found an invalid unicode char"),
+            (text::<Result<u8, u8>>(&[2, 0]), "Serde Deserialization Error"),
+        ] {
+            assert_eq!(text, format!("the state can't be read: {why}"));
+        }
+    }
 }

@@ -438,7 +438,7 @@ pub trait Restore {
 
 impl<T: Serialize + DeserializeOwned> Restore for T {
     fn snapshot(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("encoding into memory can't fail")
+        postcard::to_vec(self).expect("encoding into memory can't fail")
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {

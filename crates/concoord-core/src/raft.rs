@@ -291,7 +291,7 @@ impl Consensus {
             self.start_solo(term);
             return None;
         };
-        let payload = postcard::to_stdvec(view).expect("encoding into memory can't fail").into();
+        let payload = postcard::to_vec(view).expect("encoding into memory can't fail").into();
         let record = Record { kind: RecordKind::Alone, index, term, payload };
         Some(persistence.request_solo(record, view.clone()))
     }

@@ -81,7 +81,7 @@ impl EncodedOrigin {
     /// Encodes the parts that methods see.
     #[must_use]
     pub fn new(Origin { client_name, host, program, .. }: &Origin) -> Self {
-        let encoded = postcard::to_stdvec(&(client_name, host, program));
+        let encoded = postcard::to_vec(&(client_name, host, program));
         Self(encoded.expect("encoding into memory can't fail").into())
     }
 
@@ -101,7 +101,7 @@ impl EncodedOrigin {
     /// Adds why the client gets no common values. [`Self::decode`] ignores that in all releases.
     #[must_use]
     pub fn with_lack(&self, lack: Lack) -> Self {
-        let encoded = postcard::to_extend(&lack, self.0.to_vec());
+        let encoded = postcard::serialize_with_flavor(&lack, self.0.to_vec());
         Self(encoded.expect("encoding into memory can't fail").into())
     }
 

@@ -74,7 +74,7 @@ impl Code {
     /// Returns a hash of the interfaces, the fingerprint and the sources.
     #[must_use]
     pub fn digest(&self) -> u64 {
-        xxh3_64(&postcard::to_stdvec(self).expect("encoding into memory can't fail"))
+        xxh3_64(&postcard::to_vec(self).expect("encoding into memory can't fail"))
     }
 
     /// Encodes the code as an argument or a result.
@@ -255,7 +255,7 @@ fn changed_parts<'a>(old: &'a Code, new: &'a Code) -> impl Iterator<Item = &'a s
 }
 
 pub(crate) fn to_value(message: &impl Serialize) -> Value {
-    Value::Bytes(postcard::to_stdvec(message).expect("encoding into memory can't fail"))
+    Value::Bytes(postcard::to_vec(message).expect("encoding into memory can't fail"))
 }
 
 pub(crate) fn from_value<T: DeserializeOwned>(value: &Value) -> Option<T> {

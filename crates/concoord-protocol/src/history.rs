@@ -112,7 +112,7 @@ impl<'a> Record<'a> {
 /// Appends a value to `to`, in the encoding of history records. A struct is encoded as its fields,
 /// one after the other.
 pub fn encode(value: &impl Serialize, to: &mut Vec<u8>) {
-    postcard::to_io(value, to).expect("encoding into memory can't fail");
+    postcard::serialize_with_flavor(value, to).expect("encoding into memory can't fail");
 }
 
 /// Appends what `write` appends, after its length in two bytes (little-endian).

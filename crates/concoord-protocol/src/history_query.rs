@@ -157,7 +157,7 @@ impl Page {
     #[doc(hidden)]
     #[must_use]
     pub fn to_value(&self) -> Value {
-        Value::Bytes(postcard::to_stdvec(self).expect("encoding into memory can't fail"))
+        Value::Bytes(postcard::to_vec(self).expect("encoding into memory can't fail"))
     }
 
     /// Decodes the bytes in the result of [`Page::to_value`].

@@ -118,7 +118,7 @@ impl Mark {
     /// Replaces the content of a buffer by the encoding.
     pub fn encode(&self, buffer: &mut Vec<u8>) {
         buffer.clear();
-        postcard::to_io(self, buffer).expect("encoding into memory can't fail");
+        postcard::serialize_with_flavor(self, buffer).expect("encoding into memory can't fail");
     }
 
     /// Decodes a mark. An idle worker writes no bytes.

@@ -91,7 +91,7 @@ impl NamedChanges {
     /// Encodes the changes for another process.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("encoding into memory can't fail")
+        postcard::to_vec(self).expect("encoding into memory can't fail")
     }
 
     /// Decodes the result of [`NamedChanges::encode`]; `None` for other bytes.

@@ -135,7 +135,8 @@ impl<S: Read + Write> Source for Remote<S> {
 }
 
 fn encode(message: &impl Serialize) -> Vec<u8> {
-    let mut encoded = postcard::to_extend(message, vec![0; 8]).expect("it can be encoded");
+    let mut encoded =
+        postcard::serialize_with_flavor(message, vec![0; 8]).expect("it can be encoded");
     let length = encoded.len() as u64 - 8;
     encoded.splice(..8, length.to_le_bytes());
     encoded

@@ -228,7 +228,7 @@ impl Store {
         }
         if let Some(&Checkpoint { index, term, ref state, .. }) = checkpoint {
             let head = StoredHead { index, term, tables: stored.clone(), state: state.clone() };
-            let head = postcard::to_stdvec(&head).expect("encoding into memory can't fail");
+            let head = postcard::to_vec(&head).expect("encoding into memory can't fail");
             transaction.set(HEAD, &Bytes::new(), Some(Record::new(&[], index, head.into())))?;
         }
         transaction.commit()?;

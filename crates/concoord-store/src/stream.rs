@@ -87,7 +87,7 @@ impl Export {
     /// Starts an export.
     #[must_use]
     pub fn new(view: View) -> Self {
-        let summaries = postcard::to_stdvec(&view.summaries).expect("a summary can be encoded");
+        let summaries = postcard::to_vec(&view.summaries).expect("a summary can be encoded");
         let mut start = Vec::new();
         put_head(&[], xxh3_64(&summaries), &summaries, &mut start);
         start.put_slice(&summaries);

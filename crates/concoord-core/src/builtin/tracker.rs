@@ -117,7 +117,7 @@ impl<D: Ord + Serialize + DeserializeOwned> Tracker<D> {
 
 /// Encodes the state of a container besides its items.
 pub(crate) fn encode(state: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(state).expect("encoding into memory can't fail")
+    postcard::to_vec(state).expect("encoding into memory can't fail")
 }
 
 /// Decodes what [`encode`] has returned.

@@ -15,6 +15,8 @@ use concoord_protocol::view::ReplicaId;
 use concoord_protocol::worker::Salt;
 use serde::{Deserialize, Serialize};
 
+use crate::error::PostcardError;
+
 /// A change of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
@@ -270,11 +272,12 @@ pub(crate) fn pack<'a>(
 ) -> impl Iterator<Item = (Vec<u8>, usize)> {
     std::iter::from_fn(move || {
         let mut packed = 0;
-        let mut entry = postcard::to_stdvec(&times).expect("encoding into memory can't fail");
+        let mut entry = postcard::to_vec(&times).expect("encoding into memory can't fail");
         while entry.len() <= ENTRY_FULL_BYTES
             && let Some(command) = commands.next()
         {
-            entry = postcard::to_extend(command, entry).expect("encoding into memory can't fail");
+            entry = postcard::serialize_with_flavor(command, entry)
+                .expect("encoding into memory can't fail");
             packed += 1;
         }
         (packed > 0).then_some((entry, packed))
@@ -301,7 +304,7 @@ pub(crate) fn in_parts(commands: Vec<Command>) -> impl Iterator<Item = Vec<Comma
 /// # Errors
 /// If [`pack`] did not encode the entry. A replica that can't decode an entry which others can must
 /// stop, or its state would differ.
-pub(crate) fn unpack(entry: &[u8]) -> postcard::Result<(Times, Vec<Command>)> {
+pub(crate) fn unpack(entry: &[u8]) -> Result<(Times, Vec<Command>), PostcardError> {
     let (times, mut rest) = postcard::take_from_bytes(entry)?;
     // Commands are large, so growing the list would copy much.
     let mut commands = Vec::with_capacity(RESERVED_COMMANDS_MAX.min(entry.len() / CALL_BYTES_MIN));

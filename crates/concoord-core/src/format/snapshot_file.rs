@@ -192,7 +192,7 @@ struct Parts<W> {
 impl<W: Write> Parts<W> {
     fn begin(header: &FileHeader, mut to: W) -> io::Result<Self> {
         let left = [header.state, header.object.unwrap_or(0)];
-        let encoded = postcard::to_stdvec(header).expect("all of its types can be encoded");
+        let encoded = postcard::to_vec(header).expect("all of its types can be encoded");
         assert!(encoded.len() <= SNAPSHOT_METADATA_BYTES_MAX, "metadata of a snapshot is short");
         let length = u32::try_from(encoded.len()).expect("it is short");
         let mut start = Vec::new();

@@ -170,7 +170,7 @@ impl Upload<'_> {
 }
 
 fn encode(content: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(content).expect("encoding into memory can't fail")
+    postcard::to_vec(content).expect("encoding into memory can't fail")
 }
 
 fn to_value(content: &impl Serialize) -> Value {

@@ -233,7 +233,7 @@ impl CapturedState {
 fn encode(state: &impl Serialize, objects: &[(ObjectId, Bytes)]) -> Bytes {
     // Objects may take gigabytes, so allocate the memory once.
     let bytes = objects.iter().map(|(_, object)| object.len() + 16).sum();
-    let encoded = postcard::to_extend(&(state, objects), Vec::with_capacity(bytes));
+    let encoded = postcard::serialize_with_flavor(&(state, objects), Vec::with_capacity(bytes));
     encoded.expect("encoding into memory can't fail").into()
 }
 

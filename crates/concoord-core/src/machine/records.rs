@@ -43,7 +43,8 @@ pub(crate) enum Kind {
 
 impl Kind {
     pub(crate) fn key(self, key: &impl Serialize) -> Vec<u8> {
-        postcard::to_extend(key, vec![self as u8]).expect("encoding into memory can't fail")
+        postcard::serialize_with_flavor(key, vec![self as u8])
+            .expect("encoding into memory can't fail")
     }
 }
 
@@ -78,7 +79,7 @@ impl Saving {
                     | Kind::ClassDropped
             );
         let Some(value) = value else { return self.changes.delete(kind.key(key)) };
-        let value = postcard::to_stdvec(value).expect("encoding into memory can't fail");
+        let value = postcard::to_vec(value).expect("encoding into memory can't fail");
         self.changes.put(kind.key(key), if has_version { self.index } else { 0 }, value);
     }
 }

@@ -271,7 +271,7 @@ mod tests {
 
     /// Decoding builds the indexes anew.
     fn assert_indexed(waits: &Waits) {
-        let decoded: Waits = postcard::from_bytes(&postcard::to_stdvec(waits).unwrap()).unwrap();
+        let decoded: Waits = postcard::from_bytes(&postcard::to_vec(waits).unwrap()).unwrap();
         assert_eq!((&decoded.holders, &decoded.schedules), (&waits.holders, &waits.schedules));
     }
 

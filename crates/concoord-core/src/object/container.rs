@@ -7,8 +7,7 @@ use concoord_protocol::value::Value;
 use crate::error::RestoreError;
 
 /// The error for items that no container has saved.
-pub(crate) const INVALID_ITEMS: RestoreError =
-    RestoreError::InvalidObject(postcard::Error::DeserializeBadEncoding);
+pub(crate) const INVALID_ITEMS: RestoreError = RestoreError::InvalidItems;
 
 /// The items of a container.
 pub trait Container {

@@ -383,7 +383,7 @@ pub(super) fn change_entry(change: &Change) -> Entry {
     let mut entry = Entry::default();
     entry.set_entry_type(EntryType::EntryConfChangeV2);
     entry.data = conf.write_to_bytes().expect("encoding into memory can't fail").into();
-    entry.context = postcard::to_stdvec(change).expect("encoding into memory can't fail").into();
+    entry.context = postcard::to_vec(change).expect("encoding into memory can't fail").into();
     entry
 }
 

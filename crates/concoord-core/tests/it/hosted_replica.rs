@@ -753,7 +753,7 @@ fn view_without_a_voter_is_refused_with_advice() {
     let mut found = crashed_before_checkpoint();
     let mut view = View::first(ClusterId(1), config(true).member, ForkPoint::default());
     (view.recovery_epoch, view.members[0].1) = (1, Role::Learner);
-    let payload = postcard::to_stdvec(&view).unwrap().into();
+    let payload = postcard::to_vec(&view).unwrap().into();
     let index = found.snapshot.index;
     found.records.push(Record { kind: RecordKind::Alone, index, term: 9, payload });
     let refused = Replica::recover(config(true), hosting(), found).err().unwrap().to_string();

@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 
 fn decode<M: Debug + Serialize + DeserializeOwned>(bytes: &[u8]) -> String {
     let message: M = read_message(bytes).unwrap();
-    assert_eq!(postcard::to_stdvec(&message).unwrap(), bytes, "{message:?}");
+    assert_eq!(postcard::to_vec(&message).unwrap(), bytes, "{message:?}");
     format!("{message:?}")
 }
 

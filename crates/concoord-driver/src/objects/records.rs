@@ -11,7 +11,7 @@ use concoord_protocol::message::CacheLimit;
 use concoord_store::remote::Remote;
 use concoord_store::{KeyRange, NamedChanges, Overlay, Replaced, Skipped, Source, Versioned};
 use foldhash::HashMap;
-use postcard::ser_flavors::Size;
+use postcard::ser_flavors::Flavor;
 
 use super::condition_cache::{Condition, ConditionCache, Matches};
 use super::keys;
@@ -304,8 +304,9 @@ impl Records {
     pub(crate) fn write_changes(&self, to: impl Write + Send) -> io::Result<usize> {
         self.0.with(|state| {
             let changes = state.overlay.changes();
-            postcard::to_io(changes, to).map_err(|_| io::ErrorKind::BrokenPipe)?;
-            postcard::serialize_with_flavor(changes, Size::default()).map_err(io::Error::other)
+            postcard::serialize_with_flavor(changes, Writer(to))
+                .map_err(|_| io::ErrorKind::BrokenPipe)?;
+            postcard::serialized_size(changes).map_err(io::Error::other)
         })
     }
 
@@ -375,4 +376,25 @@ impl State {
 /// error must never become the result of a call, since other replicas would have another result.
 fn or_exit<T>(read: io::Result<T>) -> T {
     read.unwrap_or_else(|_| std::process::exit(1))
+}
+
+/// Lets postcard write to a stream, so that large changes are not copied.
+struct Writer<W>(W);
+
+impl<W: Write> Flavor for Writer<W> {
+    type Output = ();
+    type PushError = io::Error;
+    type FinalizeError = io::Error;
+
+    fn try_push(&mut self, byte: u8) -> io::Result<()> {
+        self.0.write_all(&[byte])
+    }
+
+    fn try_extend(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_all(bytes)
+    }
+
+    fn finalize(mut self) -> io::Result<()> {
+        self.0.flush()
+    }
 }

@@ -58,7 +58,7 @@ impl Staging {
     pub(crate) fn save(mut self, objects: &Objects, key: &Key, number: u64, clock_ms: u64) {
         self.parts += 1;
         self.expires_ms = clock_ms + KEEP_MS;
-        let value = postcard::to_stdvec(&self).expect("it has only numbers");
+        let value = postcard::to_vec(&self).expect("it has only numbers");
         objects.replace_record(&key.class, record_key(key, number), 0, value.into());
         let headers = objects.headers();
         let due = headers.frees_at_ms(&key.class).unwrap_or(u64::MAX);

@@ -1,5 +1,7 @@
 //! Frames: the length and the checksum of each message.
 
+use std::convert::Infallible;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use postcard::ser_flavors::Flavor;
 use serde::{Deserialize, Serialize};
@@ -48,15 +50,17 @@ struct Appender<'a>(&'a mut BytesMut);
 
 impl Flavor for Appender<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.0.extend_from_slice(&[byte]);
         Ok(())
     }
 
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         // Most parts of a message are so short that a call of `memcpy` would dominate.
         match *bytes {
             [] => {}
@@ -66,7 +70,7 @@ impl Flavor for Appender<'_> {
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }
@@ -107,7 +111,7 @@ pub fn announced(from: &[u8]) -> Option<usize> {
 /// # Errors
 /// [`FrameError::Malformed`].
 pub fn read_message<'a, M: Deserialize<'a>>(bytes: &'a [u8]) -> Result<M, FrameError> {
-    postcard::from_bytes(bytes).map_err(|error| FrameError::Malformed(error.to_string()))
+    postcard::from_bytes(bytes).map_err(|error| FrameError::Malformed(format!("{error:?}")))
 }
 
 #[cfg(test)]

@@ -214,5 +214,5 @@ fn decoded<T: DeserializeOwned>(state: &[u8]) -> Result<T> {
 }
 
 pub(super) fn encoded(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("encoding into memory can't fail")
+    postcard::to_vec(value).expect("encoding into memory can't fail")
 }

@@ -95,7 +95,7 @@ fn serve(requests: &Receiver<Request>, folder: &Weak<DataFolder>, replica: Repli
 
 fn write(path: &Path, replica: ReplicaId, changes: Option<&PartialChanges>) -> io::Result<()> {
     let Some(changes) = changes else { return delete(path, Kind::Partial) };
-    let content = postcard::to_stdvec(&(replica, changes)).map_err(io::Error::other)?;
+    let content = postcard::to_vec(&(replica, changes)).map_err(io::Error::other)?;
     write_whole(path, Kind::Partial, |mut file| {
         file.write_all(&content)?;
         file.write_all(&crc32c::crc32c(&content).to_le_bytes())

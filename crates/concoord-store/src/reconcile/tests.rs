@@ -33,7 +33,7 @@ fn records_of(store: &Store) -> Records {
 }
 
 fn size(message: &impl Serialize) -> usize {
-    let bytes = postcard::to_stdvec(message).unwrap().len();
+    let bytes = postcard::to_vec(message).unwrap().len();
     assert!(bytes < 2 * MESSAGE_BYTES, "a message of {bytes} bytes");
     bytes
 }

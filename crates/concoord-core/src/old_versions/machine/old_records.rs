@@ -43,5 +43,5 @@ pub(crate) fn of(
 }
 
 fn encoded(value: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(value).expect("encoding into memory can't fail").into()
+    postcard::to_vec(value).expect("encoding into memory can't fail").into()
 }

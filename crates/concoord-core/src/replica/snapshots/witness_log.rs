@@ -59,5 +59,5 @@ impl WitnessLog {
 
 /// Encodes a membership-only snapshot.
 pub(super) fn encode(view: &View) -> Bytes {
-    postcard::to_stdvec(view).expect("encoding into memory can't fail").into()
+    postcard::to_vec(view).expect("encoding into memory can't fail").into()
 }

@@ -84,7 +84,7 @@ impl HostedObjects {
     pub(super) fn appended(&mut self, list: &[i64], version: u64) {
         let page = (list.len() - 1) / PAGE_ITEMS;
         let key = [&[PAGE][..], &page.to_be_bytes()].concat();
-        let value = postcard::to_stdvec(&list[page * PAGE_ITEMS..]).unwrap().into();
+        let value = postcard::to_vec(&list[page * PAGE_ITEMS..]).unwrap().into();
         self.records.set(TABLE, key.into(), Some(Versioned { version, value }));
     }
 
@@ -95,7 +95,7 @@ impl HostedObjects {
 
     /// Creates an object or deletes it. Returns whether it existed.
     pub(super) fn set_exists(&mut self, name: (String, String), exists: bool) -> bool {
-        let key = postcard::to_extend(&name, vec![NAME]).unwrap();
+        let key = postcard::serialize_with_flavor(&name, vec![NAME]).unwrap();
         let existed = if exists { !self.names.insert(name) } else { self.names.remove(&name) };
         if exists != existed {
             let record = exists.then(|| Versioned { version: 0, value: Bytes::new() });
@@ -156,7 +156,7 @@ impl HostedObjects {
 
     /// Returns the dump of version 1.
     pub(super) fn dump(&self, list: &[i64]) -> Bytes {
-        postcard::to_stdvec(&(list, &self.names)).unwrap().into()
+        postcard::to_vec(&(list, &self.names)).unwrap().into()
     }
 
     /// Takes the objects of a dump, and returns its list. The first checkpoint writes all of them.
