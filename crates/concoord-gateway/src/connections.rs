@@ -1,30 +1,27 @@
 //! Accepts connections, with or without TLS, and limits them.
 
 use std::cell::Cell;
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::io;
-use std::os::fd::AsFd;
 use std::path::Path;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use concoord_auth::pem_files::{CertificateError, read_certificates, read_private_key};
+use concoord_http::{ConnectionLimits, Connections};
 use hyper::Request;
 use hyper::header::HOST;
-use hyper::rt::{Executor, Sleep, Timer};
+use hyper::rt::{Sleep, Timer};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::tokio::{TokioIo, TokioLocalExecutor, TokioTimer};
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs;
-use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, sink};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::{AbortHandle, spawn_local};
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{interval, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use crate::GatewayConfig;
@@ -42,14 +39,11 @@ const HEAD_BYTES_MAX: usize = 32 << 10;
 /// take for the head of its next request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A connection is closed if its client reads nothing, or answers no TCP keep-alive, for this long.
-const DEAD_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// How long, and up to how many bytes, a connection that has ended still takes what its client sends.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 const LINGER_BYTES_MAX: u64 = 256 << 20;
 
-/// How often expired sessions and idle clients are closed. Also the pause after a failed `accept`.
+/// How often expired sessions and idle clients are closed.
 const TICK: Duration = Duration::from_millis(250);
 
 /// The name of HTTP/2 in the TLS handshake, and the most open requests of such a connection.
@@ -102,39 +96,26 @@ async fn accept_all(
 ) -> Infallible {
     let tls = config.certificate.take().map(|certificate| certificate.0);
     let gateway = Rc::new(Gateway::new(config, owner));
-    let mut strangers = VecDeque::<(Weak<HttpPeer>, AbortHandle)>::new();
+    let limits = || ConnectionLimits { connections_max: usize::MAX, strangers_max: STRANGERS_MAX };
+    let mut connections = Connections::new(listener, limits);
     let mut ticks = interval(TICK);
     loop {
-        let accepted = tokio::select! {
+        let (stream, address) = tokio::select! {
             _ = ticks.tick() => {
                 gateway.tick();
                 continue;
             }
-            accepted = listener.accept() => accepted,
+            accepted = connections.accept() => accepted,
         };
-        let (stream, address) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!("can't accept a connection: {error}");
-                sleep(TICK).await;
-                continue;
-            }
-        };
-        strangers.retain(|(peer, _)| peer.upgrade().is_some_and(|it| it.permit.get().is_none()));
-        if strangers.len() >= STRANGERS_MAX
-            && let Some((_, oldest)) = strangers.pop_front()
-        {
-            oldest.abort();
-        }
         let peer = Arc::new(HttpPeer { ip: address.ip(), permit: OnceLock::new() });
-        let stranger = Arc::downgrade(&peer);
+        let weak = Arc::downgrade(&peer);
+        let is_stranger = move || weak.upgrade().is_some_and(|peer| peer.permit.get().is_none());
         let served = serve_socket(Rc::clone(&gateway), stream, peer, tls.clone());
-        let task = spawn_local(async move {
+        connections.spawn(is_stranger, async move {
             if let Err(error) = served.await {
                 tracing::debug!("the connection of {address} ended: {error}");
             }
         });
-        strangers.push_back((stranger, task.abort_handle()));
     }
 }
 
@@ -151,10 +132,6 @@ async fn serve_socket(
     peer: Arc<HttpPeer>,
     tls: Option<TlsAcceptor>,
 ) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    let probes = TcpKeepalive::new().with_time(DEAD_TIMEOUT / 3).with_interval(DEAD_TIMEOUT / 3);
-    SockRef::from(&stream).set_tcp_keepalive(&probes)?;
-    concoord_os::set_unacknowledged_timeout(stream.as_fd(), DEAD_TIMEOUT)?;
     match tls {
         Some(tls) => {
             let stream = timeout(HEAD_TIMEOUT, tls.accept(stream)).await??;
@@ -207,7 +184,7 @@ async fn serve_http2(
         async move { Ok::<_, Infallible>(gateway.answer(request, &peer).await) }
     });
     let mut served = pin!(
-        http2::Builder::new(LocalTasks)
+        http2::Builder::new(TokioLocalExecutor::new())
             .max_concurrent_streams(STREAMS_MAX)
             .max_pending_accept_reset_streams(STREAMS_MAX as usize)
             // The body of a request that waits for memory must not hold back the others.
@@ -226,15 +203,6 @@ async fn serve_http2(
     // Open streams continue. The client sends further requests over a new connection.
     served.as_mut().graceful_shutdown();
     served.await
-}
-
-#[derive(Clone, Copy)]
-struct LocalTasks;
-
-impl<F: Future + 'static> Executor<F> for LocalTasks {
-    fn execute(&self, future: F) {
-        spawn_local(future);
-    }
 }
 
 /// Times the wait for the head of the next request. hyper has one fixed timeout for that, so this

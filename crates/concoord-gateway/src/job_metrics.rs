@@ -3,10 +3,10 @@
 //! The names of queues and tasks are data of users, so they need a token. That is why the gateway
 //! has these metrics, and the open endpoint of a replica does not.
 
-use std::fmt::Display;
 use std::time::{Duration, SystemTime};
 
 use concoord::{Arguments, CallOptions, Error, Value};
+use concoord_http::Exposition;
 use concoord_json::to_json;
 use concoord_protocol::search::Search;
 use serde_json::Value as Json;
@@ -44,64 +44,55 @@ fn or_null(counts: Result<Value, Error>) -> Result<Json, Error> {
 }
 
 fn text(queues: &[Queue], now: f64) -> String {
-    let mut to = String::new();
+    let mut to = Exposition::default();
 
     let help = "Whether the metrics of a queue could be read.";
-    let name = header(&mut to, "gauge", "concoord_job_queue_up", help);
+    let metric = to.gauges("concoord_job_queue_up", help);
     for (queue, counts) in queues {
-        sample(&mut to, name, &[("queue", queue)], u8::from(!counts.is_null()));
+        metric.sample(&[("queue", queue)], u8::from(!counts.is_null()));
     }
 
-    let name = header(&mut to, "gauge", "concoord_jobs", "Jobs of a queue in a state.");
+    let metric = to.gauges("concoord_jobs", "Jobs of a queue in a state.");
     for (queue, counts) in queues {
-        for (state, count) in entries(&counts["states"]) {
-            sample(&mut to, name, &[("queue", queue), ("state", state)], count);
+        for (state, count) in numbers(&counts["states"]) {
+            metric.sample(&[("queue", queue), ("state", state)], count);
         }
     }
 
-    let name = header(&mut to, "gauge", "concoord_task_jobs", "Jobs of a task in a state.");
+    let metric = to.gauges("concoord_task_jobs", "Jobs of a task in a state.");
     for (queue, counts) in queues {
         for (task, states) in entries(&counts["tasks"]) {
-            for (state, count) in entries(states) {
-                sample(&mut to, name, &[("queue", queue), ("task", task), ("state", state)], count);
+            for (state, count) in numbers(states) {
+                metric.sample(&[("queue", queue), ("task", task), ("state", state)], count);
             }
         }
     }
 
     let help = "Starts and ends of jobs, and failed attempts.";
-    let name = header(&mut to, "counter", "concoord_job_events_total", help);
+    let metric = to.counters("concoord_job_events_total", help);
     for (queue, counts) in queues {
-        for (event, count) in entries(&counts["totals"]) {
-            sample(&mut to, name, &[("queue", queue), ("event", event)], count);
+        for (event, count) in numbers(&counts["totals"]) {
+            metric.sample(&[("queue", queue), ("event", event)], count);
         }
     }
 
     let help = "The longest time for which the next job of a task has been ready.";
-    let name = header(&mut to, "gauge", "concoord_job_ready_seconds", help);
+    let metric = to.gauges("concoord_job_ready_seconds", help);
     for (queue, counts) in queues.iter().filter(|(_, counts)| !counts.is_null()) {
         // The clocks of the leader and of this host may differ.
         let seconds = counts["ready_since"].as_f64().map_or(0.0, |since| (now - since).max(0.0));
-        sample(&mut to, name, &[("queue", queue)], format!("{seconds:.3}"));
+        metric.sample(&[("queue", queue)], (seconds * 1000.0).round() / 1000.0);
     }
-    to
+    to.into_text()
 }
 
 fn entries(dict: &Json) -> impl Iterator<Item = (&String, &Json)> {
     dict.as_object().into_iter().flatten()
 }
 
-/// Begins a metric, and returns its name.
-fn header<'a>(to: &mut String, kind: &str, name: &'a str, help: &str) -> &'a str {
-    *to += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
-    name
-}
-
-fn sample(to: &mut String, name: &str, labels: &[(&str, &str)], value: impl Display) {
-    let quoted = labels.iter().map(|(label, text)| {
-        let text = text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-        format!("{label}=\"{text}\"")
-    });
-    *to += &format!("{name}{{{}}} {value}\n", quoted.collect::<Vec<_>>().join(","));
+/// Returns the entries of a dict of numbers.
+fn numbers(dict: &Json) -> impl Iterator<Item = (&String, f64)> {
+    entries(dict).filter_map(|(key, value)| Some((key, value.as_f64()?)))
 }
 
 #[cfg(test)]
@@ -122,7 +113,7 @@ mod tests {
             r#"concoord_job_queue_up{queue="bad"} 0"#,
             r#"concoord_job_queue_up{queue="good"} 1"#,
             r#"concoord_jobs{queue="good",state="dead"} 2"#,
-            r#"concoord_job_ready_seconds{queue="good"} 0.000"#,
+            r#"concoord_job_ready_seconds{queue="good"} 0"#,
         ];
         assert_eq!(samples, expected);
         assert_eq!(or_null(Err(Error::Closed)), Err(Error::Closed));

@@ -1,30 +1,24 @@
 //! Accepts connections, and limits them.
 
 use std::cell::OnceCell;
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::error::Error;
 use std::io;
 use std::net::IpAddr;
-use std::os::fd::AsFd;
 use std::pin::pin;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
+use concoord_http::{ConnectionLimits, Connections};
 use hyper::Request;
 use hyper::body::Incoming;
-use hyper::rt::Executor;
 use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::tokio::{TokioIo, TokioLocalExecutor};
 use hyper_util::server::conn::auto::Builder;
 use rustix::process::{Resource, getrlimit};
-use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::SetOnce;
-use tokio::task::{AbortHandle, JoinSet, spawn_local};
-use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
 use super::authority::WithValidAuthority;
@@ -58,12 +52,6 @@ const CONNECTION_WINDOW_BYTES: u32 = 128 * STREAM_WINDOW_BYTES;
 /// Maximum bytes of the head of a request.
 const HEAD_BYTES_MAX: u32 = 32 << 10;
 
-/// A connection is closed if its client reads nothing, or answers no TCP keep-alive, for this long.
-const DEAD_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The pause after a failed `accept`.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
-
 /// The other end of a connection.
 pub(crate) struct Peer {
     pub(crate) ip: IpAddr,
@@ -93,9 +81,10 @@ impl Peer {
 }
 
 /// The replica needs the other half of the files.
-fn connections_max() -> usize {
+fn limits() -> ConnectionLimits {
     let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
-    CONNECTIONS_MAX.min(files.unwrap_or(usize::MAX) / 2)
+    let connections_max = CONNECTIONS_MAX.min(files.unwrap_or(usize::MAX) / 2);
+    ConnectionLimits { connections_max, strangers_max: STRANGERS_MAX.min(connections_max / 2) }
 }
 
 /// Serves connections until `stopping` is set, and then until their open requests have ended.
@@ -105,42 +94,29 @@ pub(crate) async fn serve(
     answer: impl AsyncFn(Request<Incoming>, Rc<Peer>) -> Response + 'static,
     stopping: Arc<SetOnce<()>>,
 ) {
-    let (answer, mut open) = (Rc::new(answer), JoinSet::new());
-    let mut strangers = VecDeque::<(Weak<Peer>, AbortHandle)>::new();
+    let (answer, mut connections) = (Rc::new(answer), Connections::new(listener, limits));
     loop {
-        let accepted = tokio::select! {
+        let (stream, address) = tokio::select! {
             _ = stopping.wait() => break,
-            Some(_) = open.join_next() => continue,
-            accepted = listener.accept(), if open.len() < connections_max() => accepted,
+            accepted = connections.accept() => accepted,
         };
-        let Ok((stream, address)) = accepted.inspect_err(|it| tracing::warn!("--etcd: {it}"))
-        else {
-            sleep(ACCEPT_PAUSE).await;
-            continue;
-        };
-        strangers
-            .retain(|(peer, _)| peer.upgrade().is_some_and(|peer| peer.charge.get().is_none()));
-        if strangers.len() >= STRANGERS_MAX.min(connections_max() / 2) {
-            strangers.pop_front().inspect(|(_, oldest)| oldest.abort());
-        }
         let peer = Rc::new(Peer {
             ip: address.ip(),
             certificate_name: OnceCell::new(),
             charge: OnceCell::new(),
             strangers: Budget::of(STRANGER_REQUESTS_MAX),
         });
-        let stranger = Rc::downgrade(&peer);
+        let weak = Rc::downgrade(&peer);
+        let is_stranger = move || weak.upgrade().is_some_and(|peer| peer.charge.get().is_none());
         let tls = tls.as_ref().map(|tls| tls.0.clone());
         let served = serve_socket(stream, tls, peer, Rc::clone(&answer), Arc::clone(&stopping));
-        let task = open.spawn_local(async move {
+        connections.spawn(is_stranger, async move {
             if let Err(error) = served.await {
                 report_end(address.ip(), &error);
             }
         });
-        strangers.push_back((stranger, task));
     }
-    drop(listener);
-    while open.join_next().await.is_some() {}
+    connections.finish().await;
 }
 
 async fn serve_socket(
@@ -150,10 +126,6 @@ async fn serve_socket(
     answer: Rc<impl AsyncFn(Request<Incoming>, Rc<Peer>) -> Response + 'static>,
     stopping: Arc<SetOnce<()>>,
 ) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    let probes = TcpKeepalive::new().with_time(DEAD_TIMEOUT / 3).with_interval(DEAD_TIMEOUT / 3);
-    SockRef::from(&stream).set_tcp_keepalive(&probes)?;
-    concoord_os::set_unacknowledged_timeout(stream.as_fd(), DEAD_TIMEOUT)?;
     let stream: Box<dyn Socket> = match tls {
         None => Box::new(stream),
         Some(tls) => {
@@ -168,7 +140,7 @@ async fn serve_socket(
         let (answer, peer) = (Rc::clone(&answer), Rc::clone(&peer));
         async move { Ok::<_, Infallible>(answer(request, peer).await) }
     });
-    let mut builder = Builder::new(OnThisThread);
+    let mut builder = Builder::new(TokioLocalExecutor::new());
     builder.http1().max_buf_size(HEAD_BYTES_MAX as usize);
     builder
         .http2()
@@ -207,12 +179,3 @@ fn report_end(from: IpAddr, error: &io::Error) {
 pub(super) trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Socket for T {}
-
-#[derive(Clone, Copy)]
-struct OnThisThread;
-
-impl<F: Future + 'static> Executor<F> for OnThisThread {
-    fn execute(&self, future: F) {
-        spawn_local(future);
-    }
-}

@@ -3,7 +3,6 @@
 //! The core reads no clock, so the server measures all durations: from an action of the core to the
 //! event that completes it, and from a call to its reply.
 
-mod exposition;
 mod histogram;
 
 use std::cell::{Cell, RefCell};
@@ -14,6 +13,7 @@ use std::rc::{Rc, Weak};
 use std::time::Instant;
 
 use concoord_core::replica::{Action, Event, WorkerAction};
+use concoord_http::Exposition;
 use concoord_protocol::activity::{Activity, RunTime};
 use concoord_protocol::call::Call;
 use concoord_protocol::difference::{Difference, DifferenceKind};
@@ -27,7 +27,6 @@ use concoord_protocol::token_report::TokenReport;
 use concoord_protocol::view::RemovalReason;
 use rustix::time::{ClockId, clock_gettime};
 
-use self::exposition::Exposition;
 use self::histogram::{BOUNDS_US, Histogram, Stopwatch};
 use super::worker_view::WorkerView;
 use crate::archiver::Archiver;
@@ -208,16 +207,17 @@ impl Metrics {
         let help = "Readers of events that wait for an answer of this replica.";
         to.gauge("concoord_event_readers", help, self.replica.reader_count());
 
-        to.header("gauge", "concoord_queue_length", "Commands, entries or calls in a queue.");
+        let metric = to.gauges("concoord_queue_length", "Commands, entries or calls in a queue.");
         for (queue, length) in self.replica.queue_lengths() {
-            to.sample("concoord_queue_length", &[("queue", queue)], length);
+            metric.sample(&[("queue", queue)], length);
         }
 
         let name = "concoord_call_duration_seconds";
-        to.header("histogram", name, "Time from the arrival of a call until it ends or is parked.");
+        let metric =
+            to.histograms(name, "Time from the arrival of a call until it ends or is parked.");
         for (class, methods) in &*self.calls.borrow() {
             for (method, histogram) in methods {
-                to.histogram(name, &[("class", class), ("method", method)], histogram);
+                histogram.add_to(metric, &[("class", class), ("method", method)]);
             }
         }
         for (name, help, histogram) in [
@@ -237,8 +237,7 @@ impl Metrics {
                 turns.disk.histogram(),
             ),
         ] {
-            to.header("histogram", name, help);
-            to.histogram(name, &[], histogram);
+            histogram.add_to(to.histograms(name, help), &[]);
         }
         add_activity(&self.worker.activity(), &mut to);
         add_process(&mut to);
@@ -247,14 +246,11 @@ impl Metrics {
 }
 
 fn add_host(host: &HostReport, to: &mut Exposition) {
-    to.header(
-        "gauge",
-        "concoord_host_fault",
-        "1 if this replica's host has a fault with that cause.",
-    );
+    let metric =
+        to.gauges("concoord_host_fault", "1 if this replica's host has a fault with that cause.");
     for cause in HostFault::NAMES {
         let has_it = host.faults.iter().any(|fault| fault.name() == cause);
-        to.sample("concoord_host_fault", &[("cause", cause)], u8::from(has_it));
+        metric.sample(&[("cause", cause)], u8::from(has_it));
     }
     let help = "How far the worker is behind the fastest one of a voter.";
     to.gauge("concoord_worker_behind_seconds", help, host.worker_behind.as_secs_f64());
@@ -287,8 +283,8 @@ fn add_status(status: &Status, to: &mut Exposition) {
     let replica = status.replica.id.to_string();
     let labels =
         [("version", env!("CARGO_PKG_VERSION")), ("class", &status.class), ("replica", &replica)];
-    to.header("gauge", "concoord_info", "The replica and what it runs.");
-    to.sample("concoord_info", &labels, 1);
+    let metric = to.gauges("concoord_info", "The replica and what it runs.");
+    metric.sample(&labels, 1);
     if let Some(view) = &status.view {
         to.gauge("concoord_members", "Members of the view.", view.members.len());
         to.gauge("concoord_voters", "Members that count in quorums.", view.voters().count());
@@ -343,18 +339,15 @@ fn add_activity(activity: &Activity, to: &mut Exposition) {
     to.gauge("concoord_blocked_methods", help, activity.restrictions.all_blocks().len());
     let help = "Objects that have failed timers.";
     to.gauge("concoord_objects_with_failed_timers", help, activity.failed_timers);
-    to.header(
-        "gauge",
-        "concoord_class_bytes",
-        "The records of a hosted class at the last checkpoint.",
-    );
+    let metric =
+        to.gauges("concoord_class_bytes", "The records of a hosted class at the last checkpoint.");
     for (class, bytes) in &activity.class_bytes {
-        to.sample("concoord_class_bytes", &[("class", class)], bytes);
+        metric.sample(&[("class", class)], *bytes);
     }
     let mut by_method = |name, help, value: fn(&RunTime) -> f64| {
-        to.header("counter", name, help);
+        let metric = to.counters(name, help);
         for (it, time) in &activity.methods {
-            to.sample(name, &[("class", &it.class), ("method", &it.method)], value(time));
+            metric.sample(&[("class", &it.class), ("method", &it.method)], value(time));
         }
     };
     let help = "Execution time of a hosted method, without the time that its calls have waited.";
@@ -398,9 +391,9 @@ fn add_quotas(status: &QuotaStatus, to: &mut Exposition) {
         ("concoord_quota_bytes", "The quotas of the cluster.", status.limits),
         ("concoord_quota_used_bytes", "The usage at the last checkpoint.", status.usage),
     ] {
-        to.header("gauge", name, help);
+        let metric = to.gauges(name, help);
         for quota in Quota::ALL {
-            to.sample(name, &[("quota", quota.name())], bytes.of(quota));
+            metric.sample(&[("quota", quota.name())], bytes.of(quota));
         }
     }
     let help = "1 if calls that add data are refused; 2 if all writes to hosted objects are, too.";

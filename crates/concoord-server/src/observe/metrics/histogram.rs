@@ -4,6 +4,8 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use concoord_http::Metric;
+
 /// The upper bounds of the buckets, in microseconds.
 pub(super) const BOUNDS_US: [u64; 18] = [
     50,
@@ -26,6 +28,7 @@ pub(super) const BOUNDS_US: [u64; 18] = [
     u64::MAX,
 ];
 
+/// The histogram of `prometheus-client` does not tell its counts, which the status of a replica needs.
 #[derive(Default)]
 pub(super) struct Histogram {
     counts: [Cell<u64>; BOUNDS_US.len()],
@@ -49,8 +52,11 @@ impl Histogram {
         self.counts.iter().map(Cell::get)
     }
 
-    pub(super) const fn sum(&self) -> Duration {
-        self.sum.get()
+    pub(super) fn add_to(&self, metric: &mut Metric, labels: &[(&'static str, &str)]) {
+        let bounds =
+            BOUNDS_US.map(|us| if us == u64::MAX { f64::INFINITY } else { us as f64 / 1e6 });
+        let buckets = bounds.into_iter().zip(self.counts()).collect();
+        metric.histogram(labels, self.sum.get().as_secs_f64(), buckets);
     }
 }
 
@@ -75,5 +81,25 @@ impl Stopwatch {
 
     pub(super) const fn histogram(&self) -> &Histogram {
         &self.histogram
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use concoord_http::Exposition;
+
+    use super::*;
+
+    #[test]
+    fn bucket_includes_its_bound_and_earlier_buckets() {
+        let histogram = Histogram::default();
+        for micros in [50, 51, 60_000_000] {
+            histogram.record(Duration::from_micros(micros));
+        }
+        let mut to = Exposition::default();
+        histogram.add_to(to.histograms("h", "Times."), &[]);
+        let text = to.into_text();
+        assert!(text.contains("\nh_bucket{le=\"0.00005\"} 1\nh_bucket{le=\"0.0001\"} 2\n"));
+        assert!(text.ends_with("\"10\"} 2\nh_bucket{le=\"+Inf\"} 3\nh_sum 60.000101\nh_count 3\n"));
     }
 }
