@@ -48,6 +48,9 @@ pub enum Service {
 
 #[derive(Clone, Copy)]
 enum Source {
+    /// Gives no keys, but fails if a file of the profile is invalid. Otherwise keys from the
+    /// environment would be used without the profile's region and endpoints.
+    ProfileFiles,
     Environment,
     Stored,
     Profile,
@@ -106,6 +109,7 @@ impl KeySources {
             }
         };
         for (source, name) in [
+            (Source::ProfileFiles, "the AWS profile"),
             (Source::Environment, "the environment"),
             (Source::Stored, "the file of `concoord route53id`"),
             (Source::Profile, "the AWS profile"),
@@ -136,6 +140,7 @@ impl KeySources {
     /// Returns `None` if the source is not configured.
     async fn ask(&self, source: Source, context: &Context) -> Result<Option<Credential>> {
         match source {
+            Source::ProfileFiles => SharedConfig::new().load(context).await.map(|_| None),
             Source::Environment => {
                 check_pair(context, KEY_ID, SECRET_KEY)?;
                 EnvCredentialProvider::new().provide_credential(context).await

@@ -7,7 +7,7 @@ use reqsign_core::Context;
 #[derive(Debug)]
 pub struct Settings {
     context: Context,
-    /// `None` if its files are invalid. That is an error only if the keys would come from them.
+    /// `None` if its files are invalid. The search for keys then fails.
     profile: Option<Profile>,
 }
 

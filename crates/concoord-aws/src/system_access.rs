@@ -16,6 +16,7 @@ use hyper::rt::{Read, Write};
 use hyper_rustls::{ConfigBuilderExt, HttpsConnector};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
+use hyper_util::client::proxy::matcher::Intercept;
 use reqsign_core::crypto::CryptoProvider;
 use reqsign_core::{CommandExecute, CommandOutput, Context, FileRead, HttpSend, StaticEnv};
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
@@ -24,7 +25,7 @@ use tokio::time::timeout;
 use tower_service::Service;
 
 use crate::error_text::with_causes;
-use crate::proxy::Proxy;
+use crate::proxy::find_proxy;
 
 /// Maximum size of a response. A page of 300 records with a hundred values each is smaller.
 const BODY_BYTES_MAX: usize = 4 << 20;
@@ -96,10 +97,10 @@ impl SystemAccess {
     /// # Errors
     /// If no response arrives.
     pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, String> {
-        let proxy = if self.uses_proxies { Proxy::find(request.uri(), variable)? } else { None };
+        let proxy = if self.uses_proxies { find_proxy(request.uri(), variable)? } else { None };
         // The URL may contain a password, which must not be logged.
         let host = request.uri().host().unwrap_or_default().to_owned();
-        let route = proxy.as_ref().map(|proxy| format!(" through the proxy {}", proxy.url));
+        let route = proxy.as_ref().map(|proxy| format!(" through the proxy {}", proxy.uri()));
         let route = route.unwrap_or_default();
         match timeout(REQUEST_TIMEOUT, Box::pin(self.connect_and_send(request, proxy))).await {
             Ok(response) => response.map_err(|error| {
@@ -112,7 +113,7 @@ impl SystemAccess {
     async fn connect_and_send(
         &self,
         mut request: Request<Bytes>,
-        proxy: Option<Proxy>,
+        proxy: Option<Intercept>,
     ) -> Exchanged {
         let mut tcp = HttpConnector::new();
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
@@ -124,17 +125,17 @@ impl SystemAccess {
         let host = authority.rsplit('@').next().unwrap_or_default().parse()?;
         request.headers_mut().entry(HOST).or_insert(host);
         let path = target.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
-        match proxy {
+        match proxy.map(|it| (it.uri().clone(), it.basic_auth().cloned())) {
             None => exchange(connector.call(target).await?, request, path).await,
             // The proxy only passes the bytes of TLS on.
-            Some(Proxy { url, authorization }) if target.scheme_str() == Some("https") => {
+            Some((url, authorization)) if target.scheme_str() == Some("https") => {
                 let tunnel =
                     authorization.into_iter().fold(Tunnel::new(url, connector), Tunnel::with_auth);
                 let mut connector = HttpsConnector::from((tunnel, Arc::clone(&self.tls)));
                 exchange(connector.call(target).await?, request, path).await
             }
             // The proxy gets the whole URL, and sends the request itself.
-            Some(Proxy { url, authorization }) => {
+            Some((url, authorization)) => {
                 request.headers_mut().extend(authorization.map(|it| (PROXY_AUTHORIZATION, it)));
                 exchange(connector.call(url).await?, request, target).await
             }
@@ -177,15 +178,7 @@ impl FileRead for SystemAccess {
     async fn file_read(&self, path: &str) -> reqsign_core::Result<Vec<u8>> {
         let failed = |error| reqsign_core::Error::unexpected(format!("{path}: {error}"));
         let bytes = tokio::fs::read(path).await.map_err(failed)?;
-        // AWS's tools also take the names of a profile in the upper case of the variables.
-        let text = concoord_os::decode_text(&bytes);
-        let lines = text.split_inclusive('\n').map(|line| match line.split_once('=') {
-            Some((name, value)) if name.starts_with("AWS_") => {
-                format!("{}={value}", name.to_lowercase())
-            }
-            _ => line.to_owned(),
-        });
-        Ok(lines.collect::<String>().into_bytes())
+        Ok(concoord_os::decode_text(&bytes).into_bytes())
     }
 }
 
@@ -199,6 +192,12 @@ impl CommandExecute for SystemAccess {
         let output = Command::new(program).args(arguments).kill_on_drop(true).output().await;
         let output = output.map_err(failed)?;
         let status = output.status.code().unwrap_or(-1);
+        if status != 0 {
+            // `reqsign` would omit why the program has failed, such as a locked store of passwords.
+            let why = String::from_utf8_lossy(&output.stderr);
+            let message = format!("{program} failed with status {status}: {}", why.trim());
+            return Err(reqsign_core::Error::unexpected(message));
+        }
         Ok(CommandOutput { status, stdout: output.stdout, stderr: output.stderr })
     }
 }
