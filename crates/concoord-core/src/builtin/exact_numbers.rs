@@ -4,23 +4,11 @@ use std::cmp::Ordering;
 use std::fmt;
 
 use num_bigint::BigInt;
+use num_traits::FromPrimitive;
 
 /// Returns the greatest int that is not greater than the float, which must be finite.
 pub(crate) fn floor(float: f64) -> BigInt {
-    let floor = float.floor();
-    // The value of a float is its mantissa of 53 bits, of which the first is implicit, times two to
-    // the power of its exponent.
-    let bits = floor.abs().to_bits();
-    let exponent = (bits >> 52) as i64 - 1075;
-    let fraction = bits & ((1 << 52) - 1);
-    let mantissa = BigInt::from(fraction | (1 << 52));
-    let size = match exponent {
-        // `floor` is an integer, so an absolute value below 1 is 0.
-        ..=-53 => BigInt::ZERO,
-        -52..=-1 => mantissa >> exponent.unsigned_abs(),
-        _ => mantissa << exponent.unsigned_abs(),
-    };
-    if floor < 0.0 { -size } else { size }
+    BigInt::from_f64(float.floor()).expect("the float is finite")
 }
 
 /// A `Decimal` in canonical form: equal numbers are equal here.
@@ -88,5 +76,27 @@ impl Ord for Digits {
         }
         let size = self.exponent.cmp(&other.exponent).then_with(|| self.digits.cmp(&other.digits));
         if self.sign < 0 { size.reverse() } else { size }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn floor_is_exact_for_each_exponent() {
+        for float in [0.0, -0.0, 5e-324, -5e-324, 0.9, -0.9, 1.5, -1.5, -4503599627370495.5] {
+            assert_eq!(floor(float), BigInt::from(float.floor() as i64), "{float}");
+        }
+        for exponent in 0..2047 {
+            for fraction in [0, 1, 0x5_5555_5555_5555, (1 << 52) - 1] {
+                let size = f64::from_bits(exponent << 52 | fraction);
+                for float in [size, -size] {
+                    // Formatting with a precision gives all digits.
+                    let digits = format!("{:.0}", float.floor());
+                    assert_eq!(Ok(floor(float)), digits.parse(), "{float:e}");
+                }
+            }
+        }
     }
 }
