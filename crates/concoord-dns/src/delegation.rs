@@ -9,9 +9,10 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use concoord::Recursion;
 use domain::base::iana::Rtype;
 
-use super::lookup::{Answer, Data, Recursion, ask};
+use super::lookup::{Answer, Data, ask};
 
 /// How many name servers of the parent zone are tried.
 const PARENTS_MAX: usize = 4;

@@ -1,27 +1,14 @@
-//! Asks another name server one question: by UDP, and again by TCP if the answer does not fit.
+//! Asks another name server one question, and reads the records that describe a delegation.
 
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::time::Duration;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
 
+use concoord::{Recursion, query_server};
 use domain::base::iana::{Rcode, Rtype};
-use domain::base::{Message, MessageBuilder, Name};
+use domain::base::{Message, Name, Question};
 use domain::rdata::AllRecordData;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
-use tokio::time::timeout;
-
-use super::DATAGRAM_BYTES_MAX;
-
-/// How many datagrams are sent before a server counts as silent. One may be lost.
-const ATTEMPTS: u32 = 2;
-
-/// Whether a server should ask other servers.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Recursion {
-    Desired,
-    Off,
-}
+use tokio::task::spawn_blocking;
 
 /// An answer with the code NOERROR or NXDOMAIN.
 pub(crate) struct Answer {
@@ -38,32 +25,20 @@ pub(crate) enum Data {
     Serial(u32),
 }
 
-/// Asks a server, which may take `limit` for each transport.
+/// Asks a server, which may take `limit`.
 pub(crate) async fn ask(
     server: SocketAddr,
     (name, rtype): (&str, Rtype),
     recursion: Recursion,
     limit: Duration,
 ) -> io::Result<Answer> {
-    let mut query = MessageBuilder::new_vec().question();
-    let [high, low, ..] = getrandom::u32().map_err(io::Error::other)?.to_be_bytes();
-    query.header_mut().set_id(u16::from_be_bytes([high, low]));
-    query.header_mut().set_rd(recursion == Recursion::Desired);
-    let name = Name::vec_from_str(name).map_err(io::Error::other)?;
-    query.push((name, rtype)).expect("a Vec takes any number of bytes");
-    let mut query = query.additional();
-    let pushed = query.opt(|opt| {
-        opt.set_udp_payload_size(DATAGRAM_BYTES_MAX);
-        Ok(())
+    let question = question(name, rtype)?;
+    let asking = spawn_blocking(move || {
+        let attempt = || query_server(server, &question, recursion, Instant::now() + limit / 2);
+        // One datagram may be lost.
+        attempt().or_else(|it| if it.kind() == ErrorKind::TimedOut { attempt() } else { Err(it) })
     });
-    pushed.expect("a Vec takes any number of bytes");
-    let query = query.into_message();
-
-    let mut message = ask_by_udp(server, &query, limit).await?;
-    if message.header().tc() {
-        let by_tcp = timeout(limit, ask_by_tcp(server, &query)).await.map_err(io::Error::from);
-        message = by_tcp.flatten().map_err(|error| io::Error::other(format!("by TCP: {error}")))?;
-    }
+    let message = asking.await??.message;
     let code = message.header().rcode();
     if ![Rcode::NOERROR, Rcode::NXDOMAIN].contains(&code) {
         return Err(io::Error::other(format!("it answers {code}")));
@@ -72,51 +47,8 @@ pub(crate) async fn ask(
     Ok(Answer { is_authoritative: message.header().aa(), records })
 }
 
-async fn ask_by_udp(
-    server: SocketAddr,
-    query: &Message<Vec<u8>>,
-    limit: Duration,
-) -> io::Result<Message<Vec<u8>>> {
-    let any: IpAddr =
-        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(server).await?;
-    for _ in 0..ATTEMPTS {
-        socket.send(query.as_slice()).await?;
-        // Other messages may be forged or late. The right answer may still arrive.
-        let received = async {
-            loop {
-                let mut packet = Vec::with_capacity(DATAGRAM_BYTES_MAX.into());
-                socket.recv_buf(&mut packet).await?;
-                if let Some(message) = answer_to(query, packet) {
-                    return Ok(message);
-                }
-            }
-        };
-        if let Ok(result) = timeout(limit / ATTEMPTS, received).await {
-            return result;
-        }
-    }
-    Err(io::ErrorKind::TimedOut.into())
-}
-
-async fn ask_by_tcp(server: SocketAddr, query: &Message<Vec<u8>>) -> io::Result<Message<Vec<u8>>> {
-    let mut stream = TcpStream::connect(server).await?;
-    let length = u16::try_from(query.as_slice().len()).expect("a question is below 300 bytes");
-    stream.write_all(&[&length.to_be_bytes(), query.as_slice()].concat()).await?;
-    let mut packet = vec![0; stream.read_u16().await?.into()];
-    stream.read_exact(&mut packet).await?;
-    answer_to(query, packet).ok_or_else(|| io::ErrorKind::InvalidData.into())
-}
-
-/// Returns a packet as a message, if it answers the query.
-fn answer_to(query: &Message<Vec<u8>>, packet: Vec<u8>) -> Option<Message<Vec<u8>>> {
-    let message = Message::from_octets(packet).ok()?;
-    // An error may come without the question.
-    let is_error = message.header().qr() && message.header().rcode() != Rcode::NOERROR;
-    let is_bare = is_error && message.header_counts().qdcount() == 0;
-    (message.is_answer(query) || is_bare && message.header().id() == query.header().id())
-        .then_some(message)
+pub(crate) fn question(name: &str, rtype: Rtype) -> io::Result<Question<Name<Vec<u8>>>> {
+    Ok(Question::new_in(Name::vec_from_str(name).map_err(io::Error::other)?, rtype))
 }
 
 fn records(message: &Message<Vec<u8>>) -> Option<Vec<(String, Data)>> {

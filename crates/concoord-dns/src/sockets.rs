@@ -6,12 +6,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use concoord::{Recursion, query_server};
 use domain::base::iana::{Rcode, Rtype};
-use domain::base::{Message, MessageBuilder, Name};
 use listenfd::ListenFd;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::DATAGRAM_BYTES_MAX;
+use super::lookup::question;
 
 /// Size of the receive buffer, for queries that arrive while the thread is busy.
 const RECEIVE_BYTES: usize = 1 << 20;
@@ -184,9 +184,12 @@ fn is_served(mut address: SocketAddr, domain: &str) -> bool {
     if address.ip() == any {
         address.set_ip(loopback);
     }
+    let Ok(question) = question(domain, Rtype::SOA) else { return false };
     let start = Instant::now();
     loop {
-        let timeout = match ask((any, 0).into(), address, domain) {
+        let answer =
+            query_server(address, &question, Recursion::Off, Instant::now() + ANSWER_TIMEOUT);
+        let timeout = match answer.map(|it| it.message) {
             Ok(answer) if answer.header().aa() && answer.header_counts().ancount() > 0 => {
                 return true;
             }
@@ -200,21 +203,6 @@ fn is_served(mut address: SocketAddr, domain: &str) -> bool {
         }
         thread::sleep(PROBE_INTERVAL);
     }
-}
-
-/// Asks a name server for the SOA record of that domain.
-fn ask(from: SocketAddr, server: SocketAddr, domain: &str) -> io::Result<Message<Vec<u8>>> {
-    let mut query = MessageBuilder::new_vec().question();
-    let name = Name::vec_from_str(domain).map_err(io::Error::other)?;
-    query.push((name, Rtype::SOA)).map_err(io::Error::other)?;
-    let socket = UdpSocket::bind(from)?;
-    socket.connect(server)?;
-    socket.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-    socket.send(&query.finish())?;
-    let mut answer = vec![0; usize::from(DATAGRAM_BYTES_MAX)];
-    let length = socket.recv(&mut answer)?;
-    answer.truncate(length);
-    Message::from_octets(answer).map_err(io::Error::other)
 }
 
 /// The addresses of the sockets.

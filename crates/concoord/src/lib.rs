@@ -81,7 +81,7 @@
 //! | --- | --- |
 //! | [`Error::Raised`], [`Error::Decode`] | yes |
 //! | [`Error::TimedOut`], [`Error::SessionExpired`], [`Error::Interrupted`] | unknown |
-//! | a timeout for which [`Error::is_overloaded`] is true | no |
+//! | [`Error::Overloaded`] | no |
 //! | [`Error::Unreachable`], [`Error::Refusal`], [`Error::Closed`] | no |
 //! | [`Error::Denied`], [`Error::Encode`], [`Error::TooLarge`] | no |
 //!
@@ -150,6 +150,8 @@ pub use finding::Objects;
 pub use indexes::{CountPage, Fields, Filter, Find, Page, Row, ValueCount, ValuePage};
 #[doc(hidden)]
 pub use names::message as dns_message;
+#[doc(hidden)] // For the name server and the check of delegations.
+pub use names::query::{DnsAnswer, Recursion, query_server};
 #[doc(hidden)]
 pub use reply::WholeReply;
 pub use reply::{ReleasableReply, WarnedResult};

@@ -22,7 +22,7 @@
 
 #[doc(hidden)] // Public only for the fuzzer.
 pub mod message;
-mod query;
+pub(crate) mod query;
 pub(crate) mod resolver;
 
 use std::fmt::Write as _;
@@ -238,7 +238,7 @@ impl Resolver {
     fn look_up_targets(
         &self,
         mut services: Vec<Srv<Name>>,
-        &DnsAnswer { server, ref response }: &DnsAnswer,
+        &DnsAnswer { server, ref response, .. }: &DnsAnswer,
         end: Instant,
     ) -> Result<Vec<SocketAddr>, LookUpError> {
         services.truncate(ADDRESSES_MAX);

@@ -9,17 +9,36 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
 use domain::base::iana::Rcode;
+use domain::base::{Header, Message};
 
 use super::message::{Question, Response, UDP_BYTES_MAX, decode, encode};
 use super::resolver::Resolver;
 
-/// The first usable answer to a question.
-pub(super) struct DnsAnswer {
+/// Whether a server should ask other servers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Recursion {
+    /// For a resolver.
+    Desired,
+    /// For a name server that must know the answer itself.
+    Off,
+}
+
+/// The answer of a server to a question.
+pub struct DnsAnswer {
+    /// The whole message.
+    pub message: Message<Vec<u8>>,
     pub(super) server: SocketAddr,
+    /// The parts of the message that lead to replicas.
     pub(super) response: Response,
 }
 
 impl DnsAnswer {
+    /// Returns `None` if the bytes don't answer the query.
+    fn decode(server: SocketAddr, bytes: &[u8], id: u16, question: &Question) -> Option<Self> {
+        let response = decode(bytes, id, question)?;
+        Some(Self { message: Message::from_octets(bytes.to_vec()).ok()?, server, response })
+    }
+
     pub(super) fn is_name_unknown(&self) -> bool {
         self.response.code == Rcode::NXDOMAIN
     }
@@ -56,13 +75,13 @@ pub(super) fn query_servers(
         for (nth, server) in servers.clone().skip(first).chain(servers.take(first)) {
             let timeout = resolver.timeout * (1 << attempt);
             let end = end.min(Instant::now() + timeout);
-            match query_server(*server, question, end) {
-                Ok(response) if [Rcode::NOERROR, Rcode::NXDOMAIN].contains(&response.code) => {
+            match query_server(*server, question, Recursion::Desired, end) {
+                Ok(answer) if [Rcode::NOERROR, Rcode::NXDOMAIN].contains(&answer.response.code) => {
                     resolver.last_answered.set(nth);
-                    return Ok(DnsAnswer { server: *server, response });
+                    return Ok(answer);
                 }
-                Ok(response) => {
-                    add_failure(&mut failures, ServerFailure::Code(*server, response.code));
+                Ok(answer) => {
+                    add_failure(&mut failures, ServerFailure::Code(*server, answer.response.code));
                 }
                 Err(error) => add_failure(&mut failures, failure(*server, &error)),
             }
@@ -81,24 +100,44 @@ fn add_failure(failures: &mut Vec<ServerFailure>, failure: ServerFailure) {
     }
 }
 
-fn query_server(server: SocketAddr, question: &Question, end: Instant) -> io::Result<Response> {
-    let response = query_by_udp(server, question, true, end)?;
+/// Asks one server, and blocks until it has answered with any code.
+///
+/// # Errors
+/// [`ErrorKind::TimedOut`] if it has not answered before `end`, or the error of a socket.
+pub fn query_server(
+    server: SocketAddr,
+    question: &Question,
+    recursion: Recursion,
+    end: Instant,
+) -> io::Result<DnsAnswer> {
+    let mut answer = query_by_udp(server, question, recursion, true, end)?;
     // A server without EDNS answers FORMERR (RFC 6891, 7).
-    let response = if response.code == Rcode::FORMERR {
-        query_by_udp(server, question, false, end)?
-    } else {
-        response
-    };
-    if response.truncated { query_by_tcp(server, question, end) } else { Ok(response) }
+    if answer.response.code == Rcode::FORMERR {
+        answer = query_by_udp(server, question, recursion, false, end)?;
+    }
+    if !answer.response.truncated {
+        return Ok(answer);
+    }
+    query_by_tcp(server, question, recursion, end)
+        .map_err(|error| io::Error::new(error.kind(), format!("by TCP: {error}")))
+}
+
+/// Returns a random id, and a query with it.
+fn new_query(question: &Question, recursion: Recursion, edns: bool) -> io::Result<(u16, Vec<u8>)> {
+    let id = random_id()?;
+    let mut query = encode(id, question, edns);
+    Header::for_message_slice_mut(&mut query).set_rd(recursion == Recursion::Desired);
+    Ok((id, query))
 }
 
 fn query_by_udp(
     server: SocketAddr,
     question: &Question,
+    recursion: Recursion,
     edns: bool,
     end: Instant,
-) -> io::Result<Response> {
-    let id = random_id()?;
+) -> io::Result<DnsAnswer> {
+    let (id, query) = new_query(question, recursion, edns)?;
     let any: SocketAddr = match server {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
@@ -106,32 +145,37 @@ fn query_by_udp(
     // The kernel chooses a random port, and drops packets from other senders than the server.
     let socket = UdpSocket::bind(any)?;
     socket.connect(server)?;
-    socket.send(&encode(id, question, edns))?;
+    socket.send(&query)?;
     let mut buffer = [0; UDP_BYTES_MAX as usize];
     loop {
         let left = time_left(end)?;
         socket.set_read_timeout(Some(left))?;
         let bytes = match socket.recv(&mut buffer) {
             Ok(bytes) => bytes,
-            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+            Err(error) if is_pause(&error) => continue,
             Err(error) => return Err(error),
         };
         // Other messages may be forged or late. Keep waiting: the right answer may still arrive.
-        if let Some(response) = buffer.get(..bytes).and_then(|bytes| decode(bytes, id, question)) {
-            return Ok(response);
+        let received = buffer.get(..bytes).unwrap_or_default();
+        if let Some(answer) = DnsAnswer::decode(server, received, id, question) {
+            return Ok(answer);
         }
     }
 }
 
-fn query_by_tcp(server: SocketAddr, question: &Question, end: Instant) -> io::Result<Response> {
-    let id = random_id()?;
+fn query_by_tcp(
+    server: SocketAddr,
+    question: &Question,
+    recursion: Recursion,
+    end: Instant,
+) -> io::Result<DnsAnswer> {
+    let (id, message) = new_query(question, recursion, true)?;
     let left = time_left(end)?;
     let mut stream = TcpStream::connect_timeout(&server, left)?;
     let left = time_left(end)?;
     stream.set_write_timeout(Some(left))?;
     // By TCP, each message follows its length. Write both at once, since some servers don't wait
     // for the rest (RFC 7766, 8).
-    let message = encode(id, question, true);
     let length = u16::try_from(message.len()).expect("a question takes some 300 bytes at most");
     let bytes = [&length.to_be_bytes()[..], &message].concat();
     stream.write_all(&bytes)?;
@@ -139,8 +183,8 @@ fn query_by_tcp(server: SocketAddr, question: &Question, end: Instant) -> io::Re
     read_exact(&mut stream, &mut length, end)?;
     let mut answer = vec![0; usize::from(u16::from_be_bytes(length))];
     read_exact(&mut stream, &mut answer, end)?;
-    decode(&answer, id, question)
-        .ok_or_else(|| io::Error::other("what it sends by TCP is no answer"))
+    DnsAnswer::decode(server, &answer, id, question)
+        .ok_or_else(|| io::Error::other("what it sends is no answer"))
 }
 
 /// Fills `buffer`, or fails at `end`, even if the server keeps sending single bytes.
@@ -151,11 +195,16 @@ fn read_exact(stream: &mut TcpStream, mut buffer: &mut [u8], end: Instant) -> io
         match stream.read(buffer) {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
             Ok(bytes) => buffer = buffer.get_mut(bytes..).unwrap_or_default(),
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) if is_pause(&error) => {}
             Err(error) => return Err(error),
         }
     }
     Ok(())
+}
+
+/// Whether a signal or the timeout of the socket has ended a read. [`time_left`] then decides.
+fn is_pause(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock)
 }
 
 /// Returns the time until `end`. It is never zero, which a socket would take as no timeout.
