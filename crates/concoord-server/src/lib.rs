@@ -65,14 +65,12 @@
 
 mod access;
 mod archiver;
-pub mod config;
 mod fail_point;
 mod history;
 mod old_versions;
 mod task;
 
-// The hidden items are for the command `concoord` and for tests. They may change in any release,
-// except for the names of `config`, and `run` and `runtime` with their errors.
+// The hidden items are for the command `concoord` and for tests. They may change in any release.
 #[doc(hidden)]
 pub mod date;
 #[doc(hidden)]
@@ -107,7 +105,6 @@ pub use node::node_thread::Node;
 pub use observe::logging;
 #[doc(hidden)]
 pub use {
-    config::{ConfigError, ObjectSpec, ReplicaConfig, WorkerSpec},
     history::HISTORY_BYTES_MIN,
     hosting::worker::LoadError,
     node::driver::{run, runtime},

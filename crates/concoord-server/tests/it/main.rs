@@ -9,6 +9,5 @@ mod embedded_classes;
 mod event_readers;
 mod life_cycle;
 mod local_clients;
-mod release_2_0;
 mod site;
 mod transactions;
