@@ -1,19 +1,13 @@
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 use std::{fmt, io};
 
 use concoord_protocol::call::{ObjectName, Refusal};
 use concoord_protocol::value::{Exception, ValueError};
 
-/// The reason of the [`Error::TimedOut`] that is an overload. A further variant would break programs.
-const OVERLOADED: &str = "the cluster is overloaded";
-
-/// The end of the [`Error::Refused`] for a data folder that is gone.
-const FOLDER_GONE: &str = "was deleted or replaced while it was open, so its sessions have ended. \
-                           To use what is there now, open it again";
-
 /// The reason why a call has no result.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// The bootstrap can't be parsed.
     #[error("{0}: give replicas as \"host:port, host:port\", or their cluster's domain name")]
@@ -26,14 +20,19 @@ pub enum Error {
         /// The timeout.
         timeout: Duration,
     },
-    /// No reply arrived in time. The call may have run, unless the error [is an
-    /// overload](Error::is_overloaded).
+    /// No reply arrived in time. The call may have run.
     #[error("{}", timed_out(*.timeout, .reason.as_deref()))]
     TimedOut {
         /// The timeout.
         timeout: Duration,
         /// What the cluster was waiting for, or why it could not be reached.
         reason: Option<String>,
+    },
+    /// The cluster had no time for the call within its timeout. The call has not run, and never will.
+    #[error("the cluster is overloaded: the call could not run within {timeout:?}, and never will")]
+    Overloaded {
+        /// The timeout.
+        timeout: Duration,
     },
     /// The session ended before the reply arrived: it expired, its cluster no longer exists, or the
     /// client was closed. The call may have run.
@@ -54,6 +53,13 @@ pub enum Error {
     /// The replica does not accept this client, for example because it hosts another class.
     #[error("{0}")]
     Refused(String),
+    /// The folder of `concoord.open` was deleted or replaced.
+    #[error(
+        "{} was deleted or replaced while it was open, so its sessions have ended. To use what is \
+         there now, open it again",
+        .0.display()
+    )]
+    FolderGone(PathBuf),
     /// The client has no valid key or token for this cluster. The call has not run.
     #[error("{0}")]
     Denied(String),
@@ -90,33 +96,16 @@ impl Error {
     #[must_use]
     pub const fn outcome_unknown(&self) -> bool {
         matches!(self, Self::TimedOut { .. } | Self::SessionExpired | Self::Interrupted)
-            && !self.is_overloaded()
     }
 
-    /// Returns whether the cluster had no time for the call within its timeout. The call has not run, and
-    /// never will.
+    /// Returns whether this is [`Error::Overloaded`]. The call has not run, and never will.
     #[must_use]
     pub const fn is_overloaded(&self) -> bool {
-        const REASON: &[u8] = OVERLOADED.as_bytes();
-        matches!(self, Self::TimedOut { reason: Some(it), .. } if matches!(it.as_bytes(), REASON))
+        matches!(self, Self::Overloaded { .. })
     }
 
-    /// Returns the error for all calls to a folder of `concoord.open` that was deleted or replaced.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn folder_gone(folder: &Path) -> Self {
-        Self::Refused(format!("{} {FOLDER_GONE}", folder.display()))
-    }
-
-    /// Returns whether this is an [`Error::folder_gone`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn is_folder_gone(&self) -> bool {
-        matches!(self, Self::Refused(text) if text.ends_with(FOLDER_GONE))
-    }
-
-    pub(crate) fn overloaded(timeout: Duration) -> Self {
-        Self::TimedOut { timeout, reason: Some(OVERLOADED.into()) }
+    pub(crate) const fn overloaded(timeout: Duration) -> Self {
+        Self::Overloaded { timeout }
     }
 }
 
@@ -172,9 +161,6 @@ fn under(token: &Option<u64>) -> String {
 }
 
 fn timed_out(timeout: Duration, reason: Option<&str>) -> String {
-    if reason == Some(OVERLOADED) {
-        return format!("{OVERLOADED}: the call could not run within {timeout:?}, and never will");
-    }
     let reason = reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
     format!("no reply within {timeout:?}, so whether the call has run is not known{reason}")
 }

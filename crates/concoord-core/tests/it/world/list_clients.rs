@@ -112,7 +112,9 @@ impl World {
                 None
             }
             // The call may have run or not.
-            (_, Err(Error::SessionExpired | Error::TimedOut { .. })) => None,
+            (_, Err(Error::SessionExpired | Error::TimedOut { .. } | Error::Overloaded { .. })) => {
+                None
+            }
             (kind, Err(Error::Refusal(Refusal::ObjectCrashed))) if self.hosted => {
                 self.record("call skipped");
                 if let Kind::Append(item) = kind {
