@@ -178,7 +178,8 @@ impl FileRead for SystemAccess {
     async fn file_read(&self, path: &str) -> reqsign_core::Result<Vec<u8>> {
         let failed = |error| reqsign_core::Error::unexpected(format!("{path}: {error}"));
         let bytes = tokio::fs::read(path).await.map_err(failed)?;
-        Ok(concoord_os::decode_text(&bytes).into_bytes())
+        // `reqsign` takes any failed read for a missing file, but it reports bytes that are no text.
+        Ok(concoord_os::decode_text(&bytes).map_or(bytes, String::into_bytes))
     }
 }
 
