@@ -4,7 +4,7 @@ import os
 
 import pytest
 from support.frames import VERSION
-from support.scenarios import Workers, first_difference, with_jobs_of_2_1
+from support.scenarios import Workers, first_difference, with_jobs_of
 
 SEEDS = int(os.environ.get("WORKER_SEEDS", "200"))
 
@@ -45,7 +45,7 @@ def test_workers_with_different_caches_and_restarts_agree(seeds, prelude):
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("first", [1, 2, 3, 4])
 def test_workers_agree_while_the_version_is_raised(first, tmp_path):
-    prelude = with_jobs_of_2_1(tmp_path)
+    prelude = with_jobs_of("3f7954e", tmp_path)
     with (
         Workers(cached_objects=1, prelude=prelude) as one,
         Workers(cached_objects=5000, prelude=prelude) as other,

@@ -8,6 +8,7 @@ import contextlib
 import enum
 import io
 import pickle
+import re
 import subprocess
 import sys
 from random import Random
@@ -330,11 +331,15 @@ class Author:
                 ]
 
 
-def with_jobs_of_2_1(folder):
-    """Return a prelude that hosts the `Jobs` which clusters below version 3 have stored."""
-    for name in "jobs.py", "storedjob.py", "jobpage.py":
-        show = ["git", "show", f"3f7954e:crates/concoord-python/python/concoord/object/{name}"]
-        (folder / name).write_bytes(subprocess.check_output(show, cwd=ROOT))
+def with_jobs_of(commit, folder):
+    """Return a prelude that hosts the `Jobs` which the clusters of that commit have stored."""
+
+    def git(*words):
+        return subprocess.check_output(["git", *words], cwd=ROOT)
+
+    for path in git("ls-tree", "-r", "--name-only", commit).decode().splitlines():
+        if re.search(r"python/concoord/object/(_job.*|jobs|jobpage|storedjob)\.py$", path):
+            (folder / path.rpartition("/")[2]).write_bytes(git("show", f"{commit}:{path}"))
     return f"import concoord.object; concoord.object.__path__.insert(0, {str(folder)!r})"
 
 
@@ -346,7 +351,6 @@ class Workers(contextlib.ExitStack):
         cached_objects: the size of their cache.
         prelude: code that each worker runs first.
         is_of_2_1: whether they speak the protocol of that release.
-        versions: for a cluster version of a scenario, the one that the workers get instead.
         rewrite: gets each step, read and `Skip`, and returns the one that the workers get instead.
     """
 
@@ -357,18 +361,13 @@ class Workers(contextlib.ExitStack):
         cached_objects=1000,
         prelude="",
         is_of_2_1=False,
-        versions=None,
         rewrite=lambda request: request,
     ):
         super().__init__()
         self._python, self._cached_objects, self._prelude = python, cached_objects, prelude
         self._is_of_2_1 = is_of_2_1
-        self._versions = versions or {}
         self.rewrite = rewrite
         self._idle = {}
-
-    def version_for(self, version):
-        return self._versions.get(version, version)
 
     def start(self, first, last, *, is_edited=False):
         """Start a worker at the version `first`, with all classes that it needs until `last`."""
@@ -380,8 +379,7 @@ class Workers(contextlib.ExitStack):
             return frames.start_as_a_replica_does(command, env, **options, **quiet)
 
         classes = (*CLASSES, INDEXED, EXPLICIT) if last > 2 else CLASSES
-        version, cache = self.version_for(first), self._cached_objects
-        worker = WorkerProcess(*classes, version=version, cached_objects=cache, start=start)
+        worker = WorkerProcess(*classes, version=first, cached_objects=self._cached_objects, start=start)
         assert worker.loaded[0] == "loaded", worker.loaded
         worker.is_of_2_1 = self._is_of_2_1
         return worker
@@ -442,7 +440,7 @@ class Scenario:
                 self.worker = stack.enter_context(self.workers.start(first, last))
             self.run_entries()
             self.author.version = last
-            self.worker.version = self.workers.version_for(last)
+            self.worker.version = last
             state = self.checkpoint(is_stored=True)
             if first == last:
                 self.migrate(state)

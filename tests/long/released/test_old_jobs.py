@@ -1,7 +1,4 @@
-"""Jobs that an old release has stored finish with its workers, and with the workers of this build.
-
-The cluster keeps the stored source of `Jobs`. That of release 2.1 is also upgraded.
-"""
+"""Jobs that an old release has stored finish, after the leader has renewed the class `Jobs`."""
 
 import shutil
 import sys
@@ -17,13 +14,10 @@ from concoord.proxy.jobs import Jobs
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
 
-@pytest.mark.parametrize("worker", ["old release", "this build"])
-@pytest.mark.parametrize(
-    ("release", "is_upgraded"), [("2.1", False), ("2.1", True), ("2.3", False)]
-)
-def test_jobs_in_each_state_finish(tmp_path, monkeypatch, release, is_upgraded, worker):
+@pytest.mark.parametrize("release", ["2.1", "2.2", "2.3", "2.4"])
+def test_jobs_in_each_state_finish(tmp_path, monkeypatch, release):
     old, clock = python_of(release), tmp_path / "clock"
-    count = 300 if is_upgraded else 3  # several pages, and several parts of the conversion
+    count = 300 if release == "2.1" else 3  # several pages, and several parts of their conversion
     shutil.copy(HERE / "job_states.py", tmp_path)
     clock.write_text("0")
     monkeypatch.setenv("CONCOORD_KEY_FILE", str(tmp_path / "key"))
@@ -40,17 +34,12 @@ def test_jobs_in_each_state_finish(tmp_path, monkeypatch, release, is_upgraded, 
         before = {it["id"]: jobs.show(it["id"]) for it in jobs.find(limit=1000)["jobs"]}
         assert all(jobs.counts()["states"].values())
 
-        if is_upgraded:
-            assert list(jobs.session.objects(JobPage))
-            cluster.ask("upgrade", "Jobs")
-            cluster.restart()
-            cluster.until(lambda: not list(jobs.session.objects(JobPage)))
-            for name, shown in before.items():
-                assert jobs.show(name) == {**shown, "warnings": []}
+        cluster.restart()
+        cluster.until(lambda: not list(jobs.session.objects(JobPage)))
+        assert {name: jobs.show(name) for name in before} == before
 
         filler.kill()
-        python = old if worker == "old release" else sys.executable
-        cluster.spawn("worker", python, "-m", "concoord", "worker", "job_states:jobs")
+        cluster.spawn("worker", sys.executable, "-m", "concoord", "worker", "job_states:jobs")
         assert all(jobs.handle(it).retry() for it in ("dead", "cancelled"))
         assert all(jobs.handle(it).signal("go", 7) for it in ("waiting", "cancelled"))
         (tmp_path / "later").write_text("3700000")

@@ -1,7 +1,7 @@
 """In old cluster versions, this build's worker returns and stores the same as the old workers.
 
 It is compared with the worker of 2.1 for cluster versions 1 and 2, with the worker of 2.2 for
-version 3, and with the worker of 2.3 for version 4.
+version 3, of 2.3 for version 4, and of 2.4 for version 5.
 """
 
 import os
@@ -13,7 +13,7 @@ import pytest
 from long.released import builds
 from support import scenarios
 from support.frames import Skip
-from support.scenarios import Aspect, Workers, first_difference, with_jobs_of_2_1
+from support.scenarios import Aspect, Workers, first_difference, with_jobs_of
 
 from concoord._base import rules
 
@@ -45,9 +45,20 @@ def of_2_3():
         yield workers
 
 
+@pytest.fixture(scope="module")
+def of_2_4():
+    with Workers(builds.python_of("2.4"), prelude=USE_OUR_PACKAGES) as workers:
+        yield workers
+
+
 @pytest.fixture
 def old_jobs(tmp_path):
-    return with_jobs_of_2_1(tmp_path)
+    return with_jobs_of(builds.COMMITS["2.1"], tmp_path)
+
+
+@pytest.fixture
+def jobs_of(tmp_path):
+    return lambda release: with_jobs_of(builds.COMMITS[release], tmp_path)
 
 
 @pytest.mark.parametrize("version", [1, 2])
@@ -63,8 +74,8 @@ def test_objects_move_from_version_1_to_2_as_in_release_2_1(of_2_1, old_jobs):
 
 
 @CACHES
-def test_results_are_those_of_release_2_2(of_2_2, first_seed, cached_objects):
-    with Workers(cached_objects=cached_objects) as new:
+def test_results_are_those_of_release_2_2(of_2_2, jobs_of, first_seed, cached_objects):
+    with Workers(cached_objects=cached_objects, prelude=jobs_of("2.2")) as new:
         assert first_difference(of_2_2, new, range(first_seed, SEEDS, 3), 3) is None
 
 
@@ -77,21 +88,20 @@ def test_objects_move_from_version_2_to_3_as_in_release_2_2(old_jobs):
 
 
 @CACHES
-def test_results_are_those_of_release_2_3(of_2_3, first_seed, cached_objects):
-    with Workers(cached_objects=cached_objects) as new:
+def test_results_are_those_of_release_2_3(of_2_3, jobs_of, first_seed, cached_objects):
+    with Workers(cached_objects=cached_objects, prelude=jobs_of("2.3")) as new:
         assert first_difference(of_2_3, new, range(first_seed, SEEDS, 3), 4) is None
 
 
-def test_objects_move_from_version_3_to_4_as_in_release_2_3(of_2_3):
-    with Workers(cached_objects=4) as new:
+def test_objects_move_from_version_3_to_4_as_in_release_2_3(of_2_3, jobs_of):
+    with Workers(cached_objects=4, prelude=jobs_of("2.3")) as new:
         assert first_difference(of_2_3, new, range(SEEDS // 20), 3, 4) is None
 
 
-def test_version_5_has_the_results_of_version_4_in_release_2_3(of_2_3):
-    # Version 5 gives timers other numbers on purpose: see `host/test_unequal_neighbors.py`.
-    old_numbers = "rules.LATEST = dataclasses.replace(rules.LATEST, isolates_timers=False)\n"
-    with Workers(cached_objects=4, versions={4: 5}, prelude=PLANT_TOOLS + old_numbers) as new:
-        assert first_difference(of_2_3, new, range(SEEDS, SEEDS + SEEDS // 10), 4) is None
+@CACHES
+def test_results_are_those_of_release_2_4(of_2_4, jobs_of, first_seed, cached_objects):
+    with Workers(cached_objects=cached_objects, prelude=jobs_of("2.4")) as new:
+        assert first_difference(of_2_4, new, range(first_seed, SEEDS, 3), 5) is None
 
 
 class Plant(NamedTuple):
@@ -225,9 +235,10 @@ PLANTED = {
 
 
 @pytest.mark.parametrize("name", PLANTED)
-def test_planted_change_is_found(request, old_jobs, name):
+def test_planted_change_is_found(request, jobs_of, name):
     plant = PLANTED[name]
-    old = request.getfixturevalue({3: "of_2_2", 4: "of_2_3"}.get(plant.version, "of_2_1"))
-    prelude = (old_jobs if plant.version < 3 else "") + PLANT_TOOLS + plant.code
+    release = {3: "2.2", 4: "2.3"}.get(plant.version, "2.1")
+    old = request.getfixturevalue(f"of_{release.replace('.', '_')}")
+    prelude = jobs_of(release) + PLANT_TOOLS + plant.code
     with Workers(prelude=prelude, rewrite=plant.rewrite) as new:
         assert first_difference(old, new, range(300), plant.version, aspects=plant.aspects)
