@@ -481,6 +481,8 @@ class Reader:
             self.list(self.text)  # the warnings
             if self.data:  # release 2.2 sends no platform
                 self.list(part)
+            if self.data:  # releases 2.x don't say whether the code needs a renewal
+                self.varint()
             return ("loaded", *code)
         if kind == 1:
             return ("not loaded", self.text())

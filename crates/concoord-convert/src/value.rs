@@ -44,15 +44,11 @@ const LOCAL_LIMIT: SizeLimit = SizeLimit::of(256 << 20);
 /// to get that far.
 const V1_RESULT_LIMIT: SizeLimit = SizeLimit::of(RESULT_BYTES_MAX).counted_up_to(1 << 30);
 
-/// Where the arguments of a call go. This decides their size limit, whether sets are sorted, and
-/// whether instances are marked.
+/// Where the arguments of a call go. This decides their size limit, and whether sets are sorted.
 #[derive(Clone, Copy)]
 pub enum Receiver {
     /// An object in a cluster.
     Cluster,
-    /// A hosted object in a cluster, whose worker must not convert an instance to its annotated
-    /// class: see [`concoord_protocol::value::keep_mark`].
-    ClusterKeepingClasses,
     /// A built-in object in this process.
     Local,
 }
@@ -220,10 +216,8 @@ pub fn encode_arguments<'py>(
         }
         Ok(())
     };
-    let for_cluster = || Encoder::new(SizeLimit::of(ARGUMENT_BYTES_MAX), SetOrder::Sorted);
     let encoder = match receiver {
-        Receiver::Cluster => for_cluster(),
-        Receiver::ClusterKeepingClasses => for_cluster().with_keep_marks(),
+        Receiver::Cluster => Encoder::new(SizeLimit::of(ARGUMENT_BYTES_MAX), SetOrder::Sorted),
         Receiver::Local => Encoder::new(LOCAL_LIMIT, SetOrder::Iterated),
     };
     let too_large = |size| own_error(py, "TooLargeError", format!("the arguments take {size}"));

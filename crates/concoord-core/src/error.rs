@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use concoord_protocol::address::Address;
 use concoord_protocol::code::UpgradeError;
 use concoord_protocol::error::ExternalError;
-use concoord_protocol::version::UnsupportedVersion;
+use concoord_protocol::version::{STEPS_FROM_2_X, UnsupportedVersion};
 use concoord_store::StoreError;
 use postcard::{DecodeError, DeserializerError, UnexpectedEnd};
 use thiserror::Error;
@@ -22,11 +22,8 @@ pub enum FatalError {
     #[error("{0} refuses this replica: {1}")]
     Refused(Address, ExternalError),
     #[error(
-        "{0} runs an older release of ConCoord at a cluster version below 4, so this replica stops. The \
-         release that this replica ran before can still use its data folder: start that release again. \
-         Finish the move to release 2.3 on all replicas (from 2.0 or 2.1, by way of 2.2), and start 2.4 once \
-         `concoord members` shows cluster version 4. If all replicas have data folders, you can instead \
-         stop them all, and start them with 2.4. If the others run 2.4 already, update {0}"
+        "{0} runs release 2.x of ConCoord, so this replica stops. If this replica ran 2.x before, that \
+         release can still use its data folder. {STEPS_FROM_2_X}"
     )]
     OlderPeer(Address),
     #[error("the persisted view contains no voter: `concoord rebuild` sets the data folder aside")]

@@ -572,7 +572,7 @@ impl Journal {
                 self.record.borrow_mut().learn_run_times(&report);
                 Ok(Some(Event::WorkerReport(report)))
             }
-            FromWorker::Snapshot(..) | FromWorker::Loaded(..) | FromWorker::NotLoaded(_) => {
+            FromWorker::Snapshot(..) | FromWorker::Loaded { .. } | FromWorker::NotLoaded(_) => {
                 Err(UnexpectedAnswer)
             }
         }

@@ -396,6 +396,7 @@ impl Machine {
             // The old events of built-in objects were dropped in `begin`.
             Command::DropOldEvents => steps.wake(at),
             Command::Fire(count) => steps.send_internal(at, HostedStep::Fire(count)),
+            Command::Renew { replaces, code } => upgrade_steps::renew(at, steps, replaces, code),
             Command::EndReaders => end_readers(at, steps),
         }
         Ok(())
@@ -456,11 +457,6 @@ impl Machine {
 
     pub(crate) fn version(&self) -> Version {
         self.state.view.version
-    }
-
-    /// Whether the cluster version is too old for a history.
-    pub(crate) fn predates_history(&self) -> bool {
-        !self.state.has_history()
     }
 
     /// Returns the position of the history that follows all records of an entry.
@@ -737,7 +733,7 @@ fn cancel(at: &mut Applying<'_>, objects: &mut Objects, steps: &mut HostedSteps,
     if !at.state.sessions.contains(session) {
         return at.emit(Effect::Replied(call, Outcome::Refused(Refusal::SessionExpired)));
     }
-    if at.state.upgrade.as_ref().is_some_and(|upgrade| upgrade.call == call) {
+    if at.state.upgrade.as_ref().is_some_and(|upgrade| upgrade.operator() == Some(call)) {
         steps.abort_upgrade(at, UpgradeError::Cancelled);
     }
     if at.state.waits.is_parked(call) {

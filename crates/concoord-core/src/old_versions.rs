@@ -1,4 +1,4 @@
-//! The code that only cluster versions 1 to 3 need. These versions take no new calls. A replica only
+//! The code that only the stored data of releases 2.x needs. Their versions take no new calls. A replica only
 //! replays their logs, with the results of the old releases, and the leader then raises the version.
 //!
 //! Each module serves the layer of the same name, and counts as a part of that layer. Only that layer
@@ -9,7 +9,7 @@
 //! | --- | --- | --- |
 //! | `builtin` | the built-in objects | the results that differ in version 1 |
 //! | `machine` | the state machine | the rules of version 1, the format of its state, and its conversion |
-//! | `peers` | `replica::peers` | joining at version 1, and stopping beside a replica of an older release |
+//! | `peers` | `replica::peers` | joining at version 1, and refusing replicas of release 2.x |
 //! | `snapshots` | `replica::snapshots` | the snapshots of version 1, which has no store |
 //!
 //! A single condition on the version, such as `version >= Version::V3`, stays beside the present rule

@@ -164,7 +164,6 @@ impl Replica {
                 requests.clock_advanced();
             }
             Event::Connected(connection, origin) => requests.connected(connection, origin),
-            Event::Negotiated(connection, version) => requests.negotiated(connection, version),
             Event::Limited(connection, lack) => requests.limited(connection, lack),
             Event::Request(connection, request) => self.handle_request(connection, request),
             Event::Disconnected(connection) => {
@@ -227,6 +226,7 @@ impl Replica {
             }
             Event::Restored(result) => self.handle_restored(result),
             Event::NotLoaded(reason) => self.handle_unloadable_code(reason),
+            Event::ReadyMadeChecked { code, renewed } => base.renewal.record_check(code, renewed),
             Event::NextNotLoaded(id, reason) => self.handle_inability(self.base.id(), id, reason),
             Event::Prepared(id, result) => {
                 let result = result.map(|spared| self.upgrades.spare(id, spared));
@@ -350,13 +350,13 @@ impl Replica {
             base.liveness.heard(from, now);
         }
         match message {
-            PeerMessage::Health(report) => base.health_reports.add(from, *report, None),
             PeerMessage::TimedHealth(report, timing) => {
                 base.health_reports.add(from, *report, Some(timing));
             }
             PeerMessage::Tracer(sent_at) => base.health_reports.add_tracer(from, sent_at),
-            // The server joins the pieces. Only cluster versions up to 3 have the other messages.
+            // The server joins the pieces. Only releases 2.x send the other messages.
             PeerMessage::Piece(_)
+            | PeerMessage::Health(_)
             | PeerMessage::CallCrashed(_)
             | PeerMessage::CallRan(_)
             | PeerMessage::WorkerProgress(_)
@@ -468,8 +468,8 @@ impl Replica {
         let Self { base, requests, peers, snapshots, verdicts, copies, .. } = self;
         let is_valid = envelope.from() == from && envelope.to() == base.id();
         // The peer repeats a request for a read index that gets no answer.
-        let must_delay_reads = requests.has_contested_expiration(&base.consensus)
-            || base.facts().awaits_version_raise();
+        let must_delay_reads =
+            requests.has_contested_expiration(&base.consensus) || base.facts().delays_reads();
         let is_ignored = envelope.asks_to_read() && must_delay_reads
             || peers.code().would_misread(&envelope, base.facts())
             || envelope.has_snapshot() && copies.is_replacing_state();
@@ -689,6 +689,13 @@ impl Replica {
         }
     }
 
+    /// Queues the renewal of the ready-made classes, if it is due. Returns whether it is.
+    fn advance_renewal(&mut self) -> bool {
+        let Some(renewal) = self.base.advance_renewal() else { return false };
+        self.requests.enqueue_before_calls(renewal);
+        true
+    }
+
     fn advance_upgrade(&mut self) {
         if self.base.machine.pending_upgrade().is_some() {
             self.prepare_upgrade();
@@ -806,14 +813,16 @@ impl Replica {
 
     /// Passes the queued commands and reads to the consensus, or to the leader.
     fn submit_requests(&mut self) {
+        self.advance_renewal();
         let capacity = self.capacity();
+        let delays_reads = self.base.facts().delays_reads();
         let bytes_max = self.snapshots.unfinished_bytes_max();
         let parts = &mut self.base.proposing(&mut self.actions);
         if self.requests.propose(capacity, bytes_max, parts) == QueueProgress::CallsMoved {
             self.snapshots.disks_mut().note_calls_moved();
         }
-        // No read may run under the rules of an old version. See also `handle_envelope`.
-        if capacity != Capacity::AwaitsVersionRaise {
+        // `handle_envelope` does the same for the reads of other replicas.
+        if !delays_reads {
             self.requests.request_read_index(parts);
         }
     }
@@ -895,6 +904,9 @@ impl Replica {
             && let Some(checkpoint) = self.snapshots.propose(self.base.facts())
         {
             self.requests.enqueue_before_calls(checkpoint);
+            return self.advance();
+        }
+        if self.advance_renewal() {
             return self.advance();
         }
         self.verdicts.update_limits(self.base.facts(), &mut self.actions);

@@ -64,7 +64,7 @@ impl Origin {
 /// Why a client gets no common values, such as a `deque`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lack {
-    /// It is older than release 2.3.
+    /// It is older than release 2.3. Only the logs of versions 4 and 5 have such calls.
     Release,
     /// Its token lacks the right. It still gets marks, such as that for the object itself.
     Right,

@@ -26,6 +26,9 @@ pub type Sources = BTreeMap<String, Bytes>;
 /// to the sources, from version 4 on. Each line has the form `# old.Name=new.Name`.
 pub const FORMER_NAMES: &str = "concoord/former_names.py";
 
+/// The folder of the *ready-made* classes among the sources: those that come with ConCoord, such as `Jobs`.
+pub const READY_MADE_FOLDER: &str = "concoord/object/";
+
 /// One version of the hosted classes. It is empty in a cluster that has only built-in objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Code {
@@ -55,6 +58,11 @@ impl Code {
     #[must_use]
     pub fn is_absent(&self, class: &str) -> bool {
         self.fingerprint.get(&format!("class {class} is absent")).is_some()
+    }
+
+    /// Returns the source files of the [ready-made classes](READY_MADE_FOLDER).
+    pub fn ready_made_files(&self) -> impl Iterator<Item = (&String, &Bytes)> {
+        self.sources.iter().filter(|(file, _)| file.starts_with(READY_MADE_FOLDER))
     }
 
     /// Returns the present name for each of the [`FORMER_NAMES`].
@@ -167,6 +175,9 @@ pub enum Direction {
     /// It does not, but it drops the stored values for which the new code has no place. This needs
     /// version 5.
     DroppingValues,
+    /// It does not, and it replaces only the [ready-made classes](READY_MADE_FOLDER). The leader begins
+    /// such an upgrade itself, and a rollback ignores it. This needs version 6.
+    Renewal,
 }
 
 impl Direction {

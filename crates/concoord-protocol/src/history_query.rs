@@ -194,12 +194,6 @@ pub fn no_history(message: String) -> Exception {
     Exception::of(NO_HISTORY.0, NO_HISTORY.1, message)
 }
 
-/// Returns that exception for a replica that does not know the query.
-#[must_use]
-pub fn of_old_release() -> Exception {
-    no_history("the replica keeps no history: it runs release 2.0".into())
-}
-
 /// Whether an exception says that the replica keeps no history.
 #[must_use]
 pub fn is_no_history(exception: &Exception) -> bool {

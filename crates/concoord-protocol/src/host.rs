@@ -39,18 +39,6 @@ pub struct HostReport {
     pub worker_behind: Duration,
 }
 
-impl HostReport {
-    /// Removes or replaces the faults that a client of protocol version 4 can't decode.
-    pub fn limit_to_version_4(&mut self) {
-        for fault in &mut self.faults {
-            if let HostFault::CatchingUp(time) = *fault {
-                *fault = HostFault::WorkerBehind(time);
-            }
-        }
-        self.faults.retain(|it| !matches!(it, HostFault::Link(..) | HostFault::RepeatedRepairs(_)));
-    }
-}
-
 /// A way in which a running replica works worse than the other members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostFault {
@@ -239,24 +227,5 @@ impl fmt::Display for Rounded {
             7200..172_800 => write!(f, "{:.0} h", seconds / 3600.0),
             _ => write!(f, "{:.0} days", seconds / 86_400.0),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn client_of_version_4_gets_only_faults_that_it_knows() {
-        let time = Duration::from_secs(3);
-        let faults = vec![
-            HostFault::Link(([127, 0, 0, 1], 1).into(), LinkFault::Delayed(time)),
-            HostFault::CatchingUp(time),
-            HostFault::RepeatedRepairs(2),
-            HostFault::FullDisk,
-        ];
-        let mut report = HostReport { faults, ..HostReport::default() };
-        report.limit_to_version_4();
-        assert_eq!(report.faults, [HostFault::WorkerBehind(time), HostFault::FullDisk]);
     }
 }

@@ -23,7 +23,6 @@ pub mod item_key;
 pub mod json_mark;
 pub mod limits;
 pub mod message;
-mod old_versions;
 pub mod operation;
 pub mod package_rule;
 pub mod platform;

@@ -3,9 +3,6 @@
 //! The result is a *page*: a list of pairs of class and name. The default class comes first, then the
 //! others in order, each with its names in the order of their bytes. Only an empty page marks the
 //! end.
-//!
-//! Release 2.0 reads only the class and the position. So a search starts just before its prefix, and
-//! checks each name itself. `concoord/_client/object_names.py` does the same in Python.
 
 use crate::call::ObjectName;
 use crate::limits::NAME_BYTES_MAX;
@@ -34,12 +31,13 @@ impl Search {
     #[must_use]
     pub fn new(class: &str, prefix: &str, after: Option<&str>) -> Self {
         let after = after.map(|name| ObjectName { class: class.into(), name: name.into() });
-        let (class, prefix) = (class.into(), prefix.into());
-        let mut search = Self { class, prefix, is_exact: false, after, limit: usize::MAX };
-        if let Some(name) = before(&search.prefix).filter(|_| !search.class.is_empty()) {
-            search.skip_to(name);
+        Self {
+            class: class.into(),
+            prefix: prefix.into(),
+            is_exact: false,
+            after,
+            limit: usize::MAX,
         }
-        search
     }
 
     /// Starts a search for one object.
@@ -165,7 +163,7 @@ mod tests {
         "\u{e000}",
     ];
 
-    /// Runs a search as against release 2.0, with pages of two names.
+    /// Runs a search whose pages have two names, also such that are not wanted.
     fn found(mut search: Search) -> Vec<String> {
         let mut found = Vec::new();
         while search.limit > 0 {
@@ -178,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn search_is_right_if_the_replica_ignores_prefix_and_limit() {
+    fn search_keeps_only_the_wanted_names_of_its_pages() {
         for prefix in NAMES.into_iter().chain(["ab", "z"]) {
             for after in NAMES.map(Some).into_iter().chain([None]) {
                 let mut expected = NAMES.to_vec();

@@ -13,7 +13,6 @@ pub mod common;
 mod convert;
 mod encoded;
 mod instance;
-pub mod keep_mark;
 pub(crate) mod shortened;
 pub mod spelling;
 mod value_writer;

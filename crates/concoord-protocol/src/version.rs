@@ -9,8 +9,9 @@
 //!   [`View::version`](crate::view::View::version). The leader raises it by a log entry, to the
 //!   highest version that all members and all joining replicas support. So all replicas change
 //!   their behaviour at the same index.
-//! - Below version 4, a cluster takes no calls. It replays its log, and a majority raises the version.
-//! - A replica that does not support the cluster version can't join. If it is a member, it stops
+//! - A release also reads the stored data of all versions below its range, but takes no calls at such a
+//!   version. The replicas replay their logs, and a majority raises the version.
+//! - A replica whose range is below the cluster version can't join. If it is a member, it stops
 //!   before it applies an entry or a snapshot of that version.
 //!
 //! `docs/internals/formats.md` has the rules for adding a version.
@@ -19,11 +20,16 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+/// What an operator must do if programs of release 2.x meet programs of this release.
+pub const STEPS_FROM_2_X: &str = "Releases 2.x and 3.x don't work together. To move to 3.x, stop your \
+    programs, save a backup with `concoord snapshot save` of 2.x, stop all replicas, install 3.x for all \
+    replicas and programs, and start them again. A cluster without data folders must restore the backup";
+
 /// A protocol version. It is encoded as one byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Version(pub u8);
 
-/// The protocol versions that a program supports.
+/// The protocol versions in which a program talks to others, and takes calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
     /// The lowest one.
@@ -54,13 +60,15 @@ impl Version {
     pub const V4: Self = Self(4);
     /// The version of release 2.4.
     pub const V5: Self = Self(5);
+    /// The version of release 3.0.
+    pub const V6: Self = Self(6);
     /// The latest version whose formats are final. Tests keep its messages and files.
     pub const RELEASED: Self = Self::V5;
 }
 
 impl Versions {
     /// The versions of this program.
-    pub const SUPPORTED: Self = Self { min: Version::V1, max: Version::V5 };
+    pub const SUPPORTED: Self = Self { min: Version::V6, max: Version::V6 };
 
     /// Returns the highest version in both ranges, if there is one.
     #[must_use]
@@ -68,12 +76,18 @@ impl Versions {
         Some(self.max.min(other.max)).filter(|version| *version >= self.min.max(other.min))
     }
 
-    /// Checks that the range contains a version.
+    /// Returns whether the range contains a version.
+    #[must_use]
+    pub fn contains(self, version: Version) -> bool {
+        (self.min..=self.max).contains(&version)
+    }
+
+    /// Checks that a program with this range can read data of a version. It reads all earlier ones.
     ///
     /// # Errors
-    /// If it does not.
+    /// If the version is above the range.
     pub fn check(self, needed: Version) -> Result<(), UnsupportedVersion> {
-        if (self.min..=self.max).contains(&needed) {
+        if needed <= self.max {
             return Ok(());
         }
         Err(UnsupportedVersion { needed, supported: self })

@@ -68,8 +68,7 @@ impl Outcome {
         warnings
     }
 
-    /// Removes the warnings and the names of time zones from a reply. Only Python clients from
-    /// protocol version 4 on understand them.
+    /// Removes the warnings and the names of time zones from a reply. Only Python clients understand them.
     pub fn make_plain(&mut self) {
         self.take_warnings();
         if let Self::Returned(encoded) | Self::Raised(encoded) = self {

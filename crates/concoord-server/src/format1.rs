@@ -8,7 +8,7 @@
 //! | names, timers, sessions and what they hold | the same (`old_machine`) |
 //! | objects that are still built-in | the same, with today's fields (`old_objects`) |
 //! | Bank, Stack and the four others that are now hosted | attributes for the worker |
-//! | hosted objects | the same pickle, which `concoord._host.legacy.format1` reads |
+//! | hosted objects | the same pickle, which `concoord._host.old_versions.format1` reads |
 //! | stored replies, watches | nothing: no client of that time can connect |
 //!
 //! Such a backup has no code. So the restore migrates it to the classes in the files of this host.

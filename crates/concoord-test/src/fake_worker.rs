@@ -173,11 +173,12 @@ impl Fake {
                 let parts = [("fake".to_owned(), version.to_owned())].into();
                 let fingerprint = Fingerprint::new(parts).expect("it is valid");
                 let interfaces = vec![interface(class)];
-                FromWorker::Loaded(
-                    Code { interfaces, fingerprint, ..Code::default() },
-                    Vec::new(),
-                    Platform::default(),
-                )
+                FromWorker::Loaded {
+                    code: Code { interfaces, fingerprint, ..Code::default() },
+                    warnings: Vec::new(),
+                    platform: Platform::default(),
+                    needs_renewal: false,
+                }
             }
             ToWorker::Apply { calls, .. } | ToWorker::Read { calls, .. } => FromWorker::Done {
                 done: calls.iter().map(|call| self.step(call)).collect(),

@@ -374,7 +374,7 @@ impl Client {
         reply::status(self.query(Query::Status, self.options.timeout, &mut || false)?)
     }
 
-    /// Returns how much history that replica has. It must run release 2.1. The command uses this.
+    /// Returns how much history that replica has. The command uses this.
     #[doc(hidden)]
     pub fn history_status(&self) -> Result<HistoryStatus, Error> {
         reply::history(self.query(Query::History, self.options.timeout, &mut || false)?)

@@ -29,13 +29,12 @@ pub use concoord_protocol::call::{Origin, SessionId};
 pub use concoord_protocol::history::{
     Act, Caller, InvalidPosition, Kept, Kind, Position, Record, Status,
 };
-use concoord_protocol::history_query::of_old_release;
 pub use concoord_protocol::history_query::{Page, Query, is_no_history};
 use concoord_protocol::operation::Operation;
 
 pub use self::other_replicas::OtherReplicas;
 use crate::finding::options_for;
-use crate::{Client, Error, ObjectName, Refusal, Value, ValueError};
+use crate::{Client, Error, ObjectName, Value, ValueError};
 
 const METHOD: &str = Operation::ReadHistory.method();
 
@@ -75,9 +74,6 @@ impl crate::tokio::Client {
 }
 
 fn page_of(result: Result<Value, Error>) -> Result<Page, Error> {
-    if let Err(Error::Refusal(Refusal::NoSuchMethod { .. })) = result {
-        return Err(Error::Raised(of_old_release()));
-    }
     let page = result?.to().and_then(Page::decode);
     page.ok_or_else(|| {
         Error::Decode(ValueError::Malformed("a page of the history was expected".into()))

@@ -12,7 +12,7 @@ pub struct Find {
     /// The dotted name of the class.
     pub class: String,
     /// The name of its index. If this is empty, the search finds all objects, and their key is their
-    /// name. That needs cluster version 5.
+    /// name.
     pub index: String,
     /// The values of the first attributes of the index. A [`Value::List`] stands for any of its items.
     pub values: Vec<Value>,
@@ -36,7 +36,7 @@ pub struct Find {
     pub call: Option<String>,
     /// The arguments of that method.
     pub args: Vec<Value>,
-    /// The stored attributes that each row has. That needs cluster version 5, and the rights to read
+    /// The stored attributes that each row has. That needs the rights to read
     /// those attributes. A page of large objects may then have fewer rows than `limit`.
     pub fields: Option<Fields>,
     /// Whether the values and bounds are texts, which the cluster converts to the types of the keys.
@@ -319,7 +319,7 @@ impl Client {
     }
 
     /// Like [`Client::distinct`], with the number of rows for each value. The page ends early if its
-    /// values have over 100,000 rows. This needs cluster version 5.
+    /// values have over 100,000 rows.
     ///
     /// # Errors
     /// See [`Error`].

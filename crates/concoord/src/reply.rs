@@ -7,7 +7,6 @@ use concoord_protocol::message::Status;
 use concoord_protocol::quota::QuotaStatus;
 use concoord_protocol::value::ValueError;
 
-use crate::request::lacks_transactions;
 use crate::session::Reply;
 use crate::{Error, Value};
 
@@ -31,11 +30,6 @@ fn decode(reply: Reply) -> Result<Value, Error> {
             Ok(_) => Error::Decode(ValueError::Malformed("what was raised is no exception".into())),
             Err(error) => Error::Decode(error),
         }),
-        Outcome::Refused(refusal) if lacks_transactions(&refusal) => Err(Error::Refused(
-            "a transaction needs ConCoord 2.1 or later on all replicas, and cluster version 2: see \
-             `concoord status`"
-                .into(),
-        )),
         Outcome::Refused(refusal) => Err(Error::Refusal(refusal)),
     }
 }

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use concoord_protocol::call::Refusal;
 use concoord_protocol::limits::{ARGUMENT_BYTES_MAX, METHOD_BYTES_MAX, NAME_BYTES_MAX};
-use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{SizeLimit, ValueWriter};
 
 use crate::{Arguments, Error};
@@ -43,11 +42,4 @@ pub(crate) fn check_name(name: &str) -> Result<(), Error> {
         return Err(Error::Refusal(Refusal::NoSuchObject(words)));
     }
     Ok(())
-}
-
-/// Whether the cluster has taken a transaction for the call of a method, as version 1 does.
-pub(crate) fn lacks_transactions(refusal: &Refusal) -> bool {
-    let name = Operation::Transaction.method();
-    matches!(refusal, Refusal::NoSuchMethod { method, .. } if method == name)
-        || matches!(refusal, Refusal::Denied(text) if text.contains(&format!(".{name}`")))
 }

@@ -510,9 +510,8 @@ impl Session {
                 if self.route.welcomed(&address, leader.as_ref(), members) {
                     self.disconnect(now);
                 } else {
-                    self.calls.version = version;
-                    self.resume(now, Connection::new(now, address, replica, leader, version));
-                    self.resend_polls(now, version);
+                    self.resume(now, Connection::new(now, address, replica, leader));
+                    self.resend_polls(now);
                 }
             }
             Welcome::Peer { .. }
@@ -536,7 +535,7 @@ impl Session {
     fn resume(&mut self, now: Duration, connection: Connection) {
         self.other_cluster = None;
         self.link = Link::Up(connection);
-        if self.route.bootstrap().reads_at_followers && self.has_version_3() {
+        if self.route.bootstrap().reads_at_followers {
             write_frame(&Request::ReadAtFollowers, &mut self.output);
         }
         self.answer_queries(Query::Ready, &Ok(Reply::Ready(self.default_class.clone())));

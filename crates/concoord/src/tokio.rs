@@ -210,13 +210,13 @@ impl Client {
         reply::status(self.query(Query::Status).await?)
     }
 
-    /// Returns the quotas and the usage. The cluster must have version 2. The gateway uses this.
+    /// Returns the quotas and the usage. The gateway uses this.
     #[doc(hidden)]
     pub async fn quotas(&self) -> Result<Option<QuotaStatus>, Error> {
         reply::quotas(self.query(Query::Quotas).await?)
     }
 
-    /// Returns what the worker of the replica does. All replicas must run release 2.2 or a later one.
+    /// Returns what the worker of the replica does.
     ///
     /// # Errors
     /// If no replica answers in time, or the token may not read all objects.

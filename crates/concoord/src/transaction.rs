@@ -132,8 +132,7 @@ impl Client {
     /// Runs a transaction, with the timeout of the client's options. Returns the result of each call.
     ///
     /// # Errors
-    /// The first exception of a call, or any other [`Error`]. [`Error::Refused`] if the cluster has a
-    /// replica of release 2.0.
+    /// The first exception of a call, or any other [`Error`].
     pub fn transaction(&self, transaction: &Transaction) -> Result<Vec<Value>, TransactionError> {
         let (options, method, arguments) = transaction.as_call();
         results(self.call_as(&options, method, arguments, self.options().timeout, &mut || false))

@@ -64,7 +64,7 @@ pub(crate) fn connect_on_same_host(
 ) -> io::Result<(TcpStream, Channel)> {
     let (stream, replica_uid) = match folder.map(|it| folder_socket::connect(it, address)) {
         Some(Ok((socket, replica_uid))) => trusted(socket, replica_uid)?,
-        // The folder may have been moved, or its replica may be of release 2.3.
+        // The folder may have been moved, or its file system may have no sockets.
         Some(Err(_)) | None => open_unix_socket(address)?,
     };
     let token = match credentials {

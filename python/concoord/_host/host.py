@@ -19,7 +19,7 @@ from concoord._base.unrecorded import unrecorded_methods
 from concoord._concoord import JSON_MARK, Contents
 from concoord._host import arguments
 from concoord._host.arguments import Arguments
-from concoord._host.code import absent_classes
+from concoord._host.code import absent_classes, ready_made_files
 from concoord._host.json.methods import JsonMethods
 from concoord._host.json.results import plain, plain_outcome
 from concoord._host.platform_parts import platform_parts
@@ -84,6 +84,7 @@ class Loaded(NamedTuple):
     sources: dict[str, bytes]
     warnings: list[str]
     platform: dict[str, str]
+    needs_renewal: bool
 
 
 class JsonArguments(NamedTuple):
@@ -138,6 +139,7 @@ class Host:
         installed: Installed | None = None,
         *,
         is_converting: bool = False,
+        is_renewing: bool = False,
     ) -> None:
         """Create the host of these classes.
 
@@ -147,8 +149,10 @@ class Host:
         A worker that `is_converting` takes part in a conversion. If it gets the notes of the old
         code, it exports the stored objects in place of the old worker. If it migrates the objects,
         its source files are the stored ones, so it does not run their migration hooks again.
+        `code/ready_made_files.py` explains `is_renewing`.
         """
         self._is_converting = is_converting
+        self._is_renewing = is_renewing
         self._old_notes: dict[str, bytes] | None = None
         self._renames = renames
         self._installed = installed
@@ -170,10 +174,10 @@ class Host:
         separate = scope.Separate()
         with separate:
             (first, created), code = self.hosted.load(
-                names, sources, self._renames, self._installed
+                names, sources, self._renames, self._installed, is_renewing=self._is_renewing
             )
         interfaces, fingerprint, files = code
-        if sources is None or self._is_converting:
+        if sources is None or self._is_converting or self._is_renewing:
             from concoord._host.migration import outlines  # most workers never need it
 
             files = outlines.renewed(self.hosted, files)
@@ -183,7 +187,8 @@ class Host:
         # Warn only about new local code. The cluster's stored code got its warnings when it was
         # installed.
         warnings = self.hosted.warnings() if sources is None else []
-        return Loaded(interfaces, fingerprint, files, warnings, platform)
+        needs_renewal = sources is not None and bool(ready_made_files.changed_in(files))
+        return Loaded(interfaces, fingerprint, files, warnings, platform, needs_renewal)
 
     def take_objects(self) -> list[Adopted]:
         """Hand the default object over to the driver. The list is empty if there is none."""

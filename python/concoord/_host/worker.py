@@ -20,6 +20,9 @@ STARTED = "CONCOORD_WORKER"
 CONVERTING = "--converting"
 """The argument of a worker that takes part in a conversion. See `migration/by_outline.py`."""
 
+RENEWING = "--renewing"
+"""The argument of a worker that renews the ready-made classes. See `code/ready_made_files.py`."""
+
 YOUNG_CONTAINERS_MAX = 10_000
 """Python collects garbage after 700 new containers, which takes a third of the time of a load."""
 
@@ -114,13 +117,20 @@ def _serve(worker: Worker) -> None:
     rules.current = rules.VERSION_1
     duration.needs_numbers = determinism.is_version_1
     arguments = sys.argv[1:]
-    renames = Renames.parse([it for it in arguments if not it.startswith((OPTION, CONVERTING))])
+    options = OPTION, CONVERTING, RENEWING
+    renames = Renames.parse([it for it in arguments if not it.startswith(options)])
     paths = [it.removeprefix(OPTION) for it in arguments if it.startswith(OPTION)]
     installed = Installed.read(paths[0]) if paths else None
-    is_converting = CONVERTING in arguments
     # Hosted modules must see the same arguments in each worker.
     del sys.argv[1:]
-    worker.serve(Host(Classes(), renames=renames, installed=installed, is_converting=is_converting))
+    host = Host(
+        Classes(),
+        renames=renames,
+        installed=installed,
+        is_converting=CONVERTING in arguments,
+        is_renewing=RENEWING in arguments,
+    )
+    worker.serve(host)
 
 
 if __name__ == "__main__":

@@ -65,9 +65,6 @@ pub(super) struct Encoder<'py> {
     set_order: SetOrder,
     zones: Zones,
     pub(super) common: Common,
-    /// Whether each instance gets the [mark](concoord_protocol::value::keep_mark) that keeps its
-    /// class.
-    pub(super) adds_keep_marks: bool,
     /// Where each large object was written in the output, by the object's address and nesting
     /// depth. Each entry also holds a reference to the object, so that no other object can get its
     /// address.
@@ -85,7 +82,6 @@ impl<'py> Encoder<'py> {
             set_order,
             zones: Zones::Offset,
             common: Common::Sent,
-            adds_keep_marks: false,
             remembered: BTreeMap::new(),
             examined: None,
         }
@@ -97,10 +93,6 @@ impl<'py> Encoder<'py> {
 
     pub(super) fn with_common(self, common: Common) -> Self {
         Self { common, ..self }
-    }
-
-    pub(super) fn with_keep_marks(self) -> Self {
-        Self { adds_keep_marks: true, ..self }
     }
 
     /// Lets `write` use this encoder, and returns the encoded bytes.

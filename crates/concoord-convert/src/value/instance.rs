@@ -1,12 +1,12 @@
 //! Converts instances of dataclasses, models, named tuples and enums. `concoord._values.instances`
 //! does the Python part of this work.
 
-use concoord_protocol::value::{Instance, InstanceKind, Value, keep_mark};
+use concoord_protocol::value::{Instance, InstanceKind, Value};
 use pyo3::exceptions::PyValueError;
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyDict, PyList, PyString};
+use pyo3::types::{PyDict, PyList};
 
 use super::{Decoder, Encoder, Unencodable, Written};
 
@@ -39,11 +39,7 @@ impl<'py> Encoder<'py> {
             let advice = records.call_method1("advice", (object,))?.extract::<Option<String>>()?;
             return self.common(object, depth, Unencodable::class(&object.get_type(), advice));
         };
-        let (kind, hashable, ordered, module, name, fields, mut uncompared) = parts;
-        if self.adds_keep_marks {
-            let mark = PyString::new(py, keep_mark::VALUE).into_any();
-            uncompared.push((keep_mark::ATTRIBUTE.into(), mark));
-        }
+        let (kind, hashable, ordered, module, name, fields, uncompared) = parts;
         let kind = *InstanceKind::ALL
             .get(kind)
             .ok_or_else(|| PyValueError::new_err("there are four kinds of instances"))?;

@@ -5,9 +5,11 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use concoord_protocol::call::{Call, CallId, ConnectionId, Lack, ObjectName, Origin, SessionId};
-use concoord_protocol::code::{UpgradeError, UpgradeId};
+use concoord_protocol::code::{Code, UpgradeError, UpgradeId};
 use concoord_protocol::limits::ENTRY_FULL_BYTES;
 use concoord_protocol::quota::{PerQuota, Refusing};
 use concoord_protocol::unit::{Attempt, Culprit};
@@ -90,6 +92,14 @@ pub enum Command {
     /// End all readers of hosted events with an error. A new leader has a copy that differs from the old
     /// leader's, and its events may be in another order.
     EndReaders,
+    /// Begin the upgrade that renews the ready-made classes. No effect while another upgrade is pending.
+    /// This needs version 6.
+    Renew {
+        /// The [digest](Code::digest) of the code to replace. With other code, the command has no effect.
+        replaces: u64,
+        /// That code with the ready-made classes of the leader's release.
+        code: Arc<Code>,
+    },
 }
 
 /// Identifies a step of the worker on all replicas.
@@ -153,12 +163,13 @@ impl Command {
     }
 
     /// Returns the approximate size in bytes.
-    pub(crate) const fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         match self {
             Self::Call(call) | Self::LimitedCall(call, _) => call.size(),
             Self::Acknowledge { received, .. } => 8 * received.len() + 32,
             Self::Open(_, _, origin) => 64 + origin.host.len() + origin.program.len(),
             Self::Publish(object, _) => 32 + object.class.len() + object.name.len(),
+            Self::Renew { code, .. } => code.sources.values().map(Bytes::len).sum(),
             Self::Close(_)
             | Self::Expire(_)
             | Self::Skip(..)
@@ -211,6 +222,7 @@ impl fmt::Display for Command {
             Self::Keep(attempt) => write!(f, "keep step {}", attempt.step),
             Self::Refuse(call) => write!(f, "refuse call {}.{}", call.session, call.sequence),
             Self::DropOldEvents => f.write_str("drop old events"),
+            Self::Renew { .. } => f.write_str("renew the ready-made classes"),
             Self::Salt(_) => f.write_str("salt"),
             Self::EndReaders => f.write_str("end the readers of events"),
             Self::Compare => f.write_str("compare the copies"),

@@ -135,13 +135,15 @@ impl HostedSteps {
     pub(super) fn resume(
         &mut self,
         at: &mut Applying<'_>,
-        PendingUpgrade { call, deferred, .. }: PendingUpgrade,
+        upgrade: PendingUpgrade,
         result: Result<(), UpgradeError>,
     ) {
-        answer_operator(at, call, result);
+        if let Some(call) = upgrade.operator() {
+            answer_operator(at, call, result);
+        }
         // Each step keeps the times of its original entry, so that no timer overtakes it. The
         // divergence check counts its result under the entry that ends the upgrade.
-        for (unfinished, times, step) in deferred {
+        for (unfinished, times, step) in upgrade.deferred {
             let call = self.add(at, Unfinished { index: at.index, ..unfinished }, step);
             at.emit(Effect::HostDeferred(unfinished.index, times, call));
         }

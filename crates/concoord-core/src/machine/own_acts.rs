@@ -180,8 +180,8 @@ impl Applying<'_> {
         self.recorder.ending_of(self.state, session)
     }
 
-    /// Records the commit of the upgrade that an operator's call has begun.
-    pub(super) fn record_upgrade(&mut self, call: CallId, migration: &Migration) {
+    /// Records the commit of an upgrade, with the operator's call that has begun it.
+    pub(super) fn record_upgrade(&mut self, call: Option<CallId>, migration: &Migration) {
         if !self.is_recording() {
             return;
         }
@@ -198,7 +198,7 @@ impl Applying<'_> {
         ]);
         let (result, space) = (result.encode().expect("it is flat"), &mut Vec::new());
         let act = Act { kind: Kind::Upgrade, ..Act::default() };
-        self.add(0, Some(call), act, Status::Returned(Kept::of(&result, space)));
+        self.add(0, call, act, Status::Returned(Kept::of(&result, space)));
     }
 }
 

@@ -4,10 +4,13 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::time::Duration;
 
 use concoord_protocol::call::{Call, ObjectName};
 use concoord_protocol::classes::{ClassChanges, UpgradeRequest};
-use concoord_protocol::code::{Direction, Migration, PreviousCode, UpgradeError, UpgradeOptions};
+use concoord_protocol::code::{
+    Code, Direction, Migration, PreviousCode, UpgradeError, UpgradeOptions,
+};
 use concoord_protocol::message::{HostedStep, Listed, Query};
 use concoord_protocol::value::Arguments;
 use concoord_protocol::version::Version;
@@ -16,11 +19,14 @@ use super::applying::{Applying, Effect};
 use super::catalog::{Catalog, check_registered};
 use super::hosted_steps::{HostedSteps, answer_operator};
 use super::objects::Objects;
-use super::pending_upgrade::PendingUpgrade;
+use super::pending_upgrade::{NO_CALL, PendingUpgrade};
 use super::state::State;
 use crate::classes::Classes;
 use crate::error::MissingClass;
 use crate::old_versions::machine as version1;
+
+/// How long hosted calls may wait for a renewal. Its pause includes the migration of all stored jobs.
+const RENEWAL_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Applies an operator's request.
 pub(super) fn begin(
@@ -40,19 +46,31 @@ pub(super) fn begin(
     migration.id.0 = at.state.step;
     let is_same_code = migration.code == at.state.catalog.code;
     at.state.sessions.start(call.session, call.sequence);
-    at.state.upgrade = Some(PendingUpgrade {
-        migration,
-        call: call.id(),
-        is_paused: false,
-        deferred: Vec::new(),
-        deferred_bytes: 0,
-    });
+    at.state.upgrade = Some(PendingUpgrade::new(migration, call.id()));
     if is_same_code || version1::migrates_dump(at.state) {
         pause(at, steps);
     } else {
         // The migration reads the store.
         at.checkpoint();
     }
+}
+
+/// Begins the upgrade that gives the ready-made classes the source in `code`.
+pub(super) fn renew(
+    at: &mut Applying<'_>,
+    steps: &mut HostedSteps,
+    replaces: u64,
+    code: Arc<Code>,
+) {
+    // Several leaders may have proposed it, and an operator's upgrade may have come first.
+    if at.state.upgrade.is_some() || at.state.catalog.code.digest() != replaces {
+        return;
+    }
+    at.state.step += 1;
+    let mut migration = at.state.migration_to(code, RENEWAL_TIMEOUT);
+    migration.options.direction = Direction::Renewal;
+    at.state.upgrade = Some(PendingUpgrade::new(migration, NO_CALL));
+    pause(at, steps);
 }
 
 /// Defers the steps of hosted objects from now on, unless that has begun already.
@@ -93,6 +111,7 @@ fn check_request(
         .filter(|it| {
             state.view.version >= Version::V5 || it.options.direction != Direction::DroppingValues
         })
+        .filter(|it| it.options.direction != Direction::Renewal)
         .filter(|it| it.options.conversion.is_none() || can_convert(state, &it.changes));
     let UpgradeRequest { code, timeout, mut changes, options } =
         request.ok_or(UpgradeError::InvalidRequest)?;
@@ -164,7 +183,9 @@ pub(super) fn commit(
     let mut upgrade = at.state.upgrade.take().expect("it was just checked");
     let new_code = (next.code != at.state.catalog.code).then(|| Arc::clone(&next.code));
     // Stopping the workers is only the second half of removing the last class.
-    if new_code.as_ref().is_some_and(|it| !it.is_empty()) && at.state.view.version >= Version::V3 {
+    let has_classes = new_code.as_ref().is_some_and(|it| !it.is_empty());
+    let is_renewal = upgrade.migration.options.direction == Direction::Renewal;
+    if has_classes && !is_renewal && at.state.view.version >= Version::V3 {
         let Migration { changes, options, .. } = &upgrade.migration;
         let (code, renamed) = (Arc::clone(&at.state.catalog.code), changes.renamed.clone());
         // A repeated rollback must not bring the bad code back.
@@ -176,7 +197,7 @@ pub(super) fn commit(
     }
     at.state.catalog = Arc::new(next);
     at.emit(Effect::Upgraded(new_code, spared));
-    at.record_upgrade(upgrade.call, &upgrade.migration);
+    at.record_upgrade(upgrade.operator(), &upgrade.migration);
     if !version1::migrates_dump(at.state) {
         // A replica that started from an earlier one would need the old Python and packages.
         at.checkpoint();

@@ -1,5 +1,5 @@
 //! Joining in protocol version 1, whose state does not name the default class. `older_peers` has
-//! the rules for peers of an older release.
+//! the rules for peers of release 2.x.
 
 pub(crate) mod older_peers;
 

@@ -54,7 +54,6 @@
 use concoord_protocol::code::Repeats;
 use concoord_protocol::error::ExternalError;
 use concoord_protocol::message::{Request, Status};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::ReplicaId;
 
 use crate::replica::base::{Environment, Facts};
@@ -113,9 +112,6 @@ pub(crate) fn check_store(repeats: Repeats, facts: Facts<'_>) -> Result<(), Unfi
 pub(crate) fn not_ready(facts: Facts<'_>) -> Option<NotReady> {
     if !facts.awaits_upgrade() {
         return None;
-    }
-    if facts.view().version < Version::V5 {
-        return Some(NotReady::ReleaseFirst);
     }
     let runs_methods =
         |id: &ReplicaId| facts.health_reports.of(*id).is_some_and(|it| it.report.worker.is_some());

@@ -15,6 +15,7 @@ mod health_reports;
 mod liveness;
 mod outages;
 mod phase;
+mod renewal;
 
 use std::time::Duration;
 
@@ -27,11 +28,13 @@ use self::agreed_time::Reading;
 pub(crate) use self::borrows::{Capturing, Leader, Proposing};
 use self::clock::Clock;
 pub(crate) use self::environment::Environment;
-pub(crate) use self::facts::{Facts, OLDEST_LIVE_VERSION};
+pub(crate) use self::facts::Facts;
 pub(crate) use self::health_reports::HealthReports;
 pub(crate) use self::liveness::Liveness;
 pub(crate) use self::phase::{Exit, Phase, RejoinReason};
+use self::renewal::Renewal;
 use crate::format::durable::Snapshot;
+use crate::format::entry::Command;
 use crate::machine::{Hosting, Machine};
 use crate::raft::{Consensus, Random, Timing};
 use crate::replica::events::{Action, Config};
@@ -47,6 +50,7 @@ pub(crate) struct Base {
     pub(crate) liveness: Liveness,
     pub(crate) health_reports: HealthReports,
     pub(crate) environment: Environment,
+    pub(crate) renewal: Renewal,
 }
 
 impl Base {
@@ -68,6 +72,7 @@ impl Base {
         Self {
             phase,
             clock: Clock::default(),
+            renewal: Renewal::default(),
             consensus,
             machine: Machine::new(hosting, view).with_history(config.keeps_history && !witness),
             applied_index: 0,
@@ -90,6 +95,7 @@ impl Base {
             liveness,
             health_reports,
             environment,
+            renewal: &self.renewal,
         }
     }
 
@@ -109,13 +115,23 @@ impl Base {
         clock.agree(readings, state.view.voters().count(), state.time_ms);
     }
 
+    /// Returns the command with which this leader renews the ready-made classes, if that is due.
+    pub(crate) fn advance_renewal(&mut self) -> Option<Command> {
+        let now = self.now();
+        self.renewal.follow(&self.machine, now);
+        let facts = self.facts();
+        let may_propose = facts.is_established_serving_leader() && facts.can_renew();
+        if may_propose { self.renewal.next_command(now) } else { None }
+    }
+
     pub(crate) fn proposing<'a>(&'a mut self, actions: &'a mut Actions) -> Proposing<'a> {
         let leader = if self.facts().is_serving_leader() {
             Leader::ThisReplica
         } else {
             self.facts().serving_leader().map_or(Leader::Unknown, Leader::Other)
         };
-        let runs_methods = self.environment == Environment::Checked;
+        let runs_methods =
+            self.environment == Environment::Checked && !self.facts().awaits_renewal();
         let Self { config, machine, clock, consensus, .. } = self;
         Proposing { config, machine, leader, runs_methods, clock, consensus, actions }
     }

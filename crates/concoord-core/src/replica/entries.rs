@@ -87,7 +87,9 @@ impl Replica {
         if let Some(Command::Salt(salt)) = commands.first() {
             self.base.machine.set_salt(*salt);
         }
+        let is_renewing = self.base.facts().is_renewing();
         let (machine, mut effects) = self.machine_at(index);
+        effects.is_renewing = is_renewing;
         effects.expected_calls = command_count;
         effects.lacks_objects = matches!(at_commit, Some(AtCommit::LacksObjects));
         // Timers that are due fire before the commands.
@@ -168,6 +170,7 @@ impl Replica {
             expected_calls: 0,
             checkpoint: None,
             lacks_objects: false,
+            is_renewing: false,
         };
         (machine, effects)
     }
@@ -280,6 +283,8 @@ struct EntryEffects<'a> {
     checkpoint: Option<CheckpointKind>,
     /// Whether the pending upgrade is a conversion for which this store is not fit.
     lacks_objects: bool,
+    /// Whether the pending upgrade renews the ready-made classes. No operator waits for its result.
+    is_renewing: bool,
 }
 
 impl EntryEffects<'_> {
@@ -333,6 +338,16 @@ impl EntryEffects<'_> {
                     self.actions.push(CodeAction::Abort.into());
                 }
                 self.actions.extend(code.map(|code| CodeAction::Commit(code, spared).into()));
+            }
+            Effect::UpgradeAborted(error) if self.is_renewing => {
+                self.pass_calls();
+                let text = format!(
+                    "the ready-made classes, such as Jobs, still have the source of another release, \
+                     and may refuse new clients. The leader will try again to update them. The cause: \
+                     {error}"
+                );
+                self.actions.note(Level::ERROR, text);
+                self.actions.push(CodeAction::Abort.into());
             }
             Effect::UpgradeAborted(error) => {
                 self.pass_calls();

@@ -140,8 +140,6 @@ pub enum Event {
     ClockAdvanced(Duration),
     /// A client has connected, from this host and program.
     Connected(ConnectionId, Origin),
-    /// That connection has this protocol version.
-    Negotiated(ConnectionId, Version),
     /// The client of that connection gets no common values, for this reason.
     Limited(ConnectionId, Lack),
     /// A request of a client.
@@ -219,6 +217,13 @@ pub enum Event {
     /// No Python of this host can load the present code, for this reason. The server tries again now and
     /// then, and [`Event::Restored`] reports a success.
     NotLoaded(ExternalError),
+    /// A worker has loaded some code, and has compared its ready-made classes with those of this release.
+    ReadyMadeChecked {
+        /// The loaded code.
+        code: Arc<Code>,
+        /// The same code with the ready-made classes of this release; `None` if it has them already.
+        renewed: Option<Arc<Code>>,
+    },
     /// No Python of this host can load the new code of this conversion, for this reason.
     NextNotLoaded(UpgradeId, ExternalError),
     /// The migration for this upgrade has succeeded and spared these classes, or has failed.

@@ -29,7 +29,6 @@ use concoord_protocol::error::ExternalError;
 use concoord_protocol::host::{HostFault, HostReport};
 use concoord_protocol::limits::UNFINISHED_BYTES_MAX;
 use concoord_protocol::quota::Refusing;
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{ReplicaId, Role, View};
 use tracing::Level;
 
@@ -257,15 +256,8 @@ impl Health {
             if may_send && to != facts.id() && facts.view().member(to).is_some() {
                 actions.send(to, PeerMessage::Tracer(facts.now()));
                 let report = self.health_report(to, copies, facts).into();
-                let message = if facts.view().version >= Version::V5 {
-                    PeerMessage::TimedHealth(
-                        report,
-                        facts.health_reports.timing_for(to, facts.now()),
-                    )
-                } else {
-                    PeerMessage::Health(report)
-                };
-                actions.send(to, message);
+                let timing = facts.health_reports.timing_for(to, facts.now());
+                actions.send(to, PeerMessage::TimedHealth(report, timing));
             }
         }
     }
@@ -526,7 +518,12 @@ impl Health {
     pub(crate) fn not_ready(&self, copies: &Copies, facts: Facts<'_>) -> Option<NotReady> {
         let old_version =
             if facts.awaits_version_raise() { Some(NotReady::OldVersion) } else { None };
-        let reason = self.why_not_ready(copies, facts).or(old_version);
+        let renewal = if !self.has_reported_serving && facts.is_renewing() {
+            Some(NotReady::Renewing)
+        } else {
+            None
+        };
+        let reason = self.why_not_ready(copies, facts).or(old_version).or(renewal);
         debug_assert!(
             reason.is_some() || copies.problem().is_none() || facts.awaits_upgrade(),
             "a replica that has diverged, or is being repaired, serves no client"

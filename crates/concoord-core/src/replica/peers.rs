@@ -4,7 +4,7 @@
 //! - `welcome` decides how to answer the hello of a peer.
 //! - `founding` explains how replicas that all have the same `-b` list create their cluster.
 //! - `joining` makes a new replica load the cluster's code before it asks to join.
-//! - `old_versions::peers` keeps a replica away from older releases while the cluster version is below 4.
+//! - `old_versions::peers` keeps a replica away from replicas of release 2.x.
 //!
 //! `-b` is the option of `concoord replica` that lists addresses to join through.
 //!
@@ -39,7 +39,7 @@ pub(crate) use self::joining::JoiningCode;
 use crate::error::FatalError;
 use crate::old_versions::peers::older_peers::{self, OlderPeers};
 use crate::peer::PeerMessage;
-use crate::replica::base::{Actions, Exit, Facts, OLDEST_LIVE_VERSION, Phase};
+use crate::replica::base::{Actions, Exit, Facts, Phase};
 use crate::replica::events::{Action, Config, Contact, Rejoin};
 use crate::replica::peer_problems::{LoggedProblems, PeerProblem};
 use crate::replica::readiness::NotReady;
@@ -114,6 +114,14 @@ impl Peers {
     ) -> (Welcome, Option<Exit>) {
         let PeerHello { member, view_id, .. } = hello;
         let address = &member.address;
+        if older_peers::is_too_old(member, facts) {
+            self.warn_of_older_peer(address, facts, actions);
+            let error = self.older_peers.check_hello(hello, facts);
+            return (
+                Welcome::Refused(older_peers::refusal(address)),
+                error.map(|it| Exit::Stop(Err(it))),
+            );
+        }
         self.founding.record_versions(member, facts);
         if founding::must_abandon(hello, facts) {
             let exit =
@@ -122,21 +130,6 @@ impl Peers {
         }
         let joins = self.contacts.cluster();
         let mut welcome = welcome::check_hello(hello, joins, is_removal_unpersisted, facts);
-        if matches!(welcome, Welcome::Peer { .. }) && self.older_peers.must_reject(member, facts) {
-            let reason = "below cluster version 4, this replica works with no older release";
-            if older_peers::is_being_raised(member, facts)
-                && self.problems.is_due(address, PeerProblem::Refused, reason, facts.now())
-            {
-                let text = format!(
-                    "refused {address}: it runs an older release, but the log of this replica already \
-                     raises the cluster version. Install this release there"
-                );
-                actions.note(Level::WARN, text);
-            }
-            let exit =
-                self.older_peers.check_hello(hello, facts).map(|error| Exit::Stop(Err(error)));
-            return (Welcome::NotYet(reason.into()), exit);
-        }
         if matches!(welcome, Welcome::Peer { .. }) && self.must_ask_bootstrap_first(hello, facts) {
             welcome = Welcome::NotYet("this replica first asks the addresses of -b".into());
         }
@@ -166,6 +159,13 @@ impl Peers {
             | Welcome::Removed(_) => {}
         }
         (welcome, None)
+    }
+
+    fn warn_of_older_peer(&mut self, address: &Address, facts: Facts<'_>, actions: &mut Actions) {
+        let text = older_peers::refusal(address);
+        if self.problems.is_due(address, PeerProblem::Refused, &text, facts.now()) {
+            actions.note(Level::WARN, text);
+        }
     }
 
     /// Whether this joining replica can't tell yet if the peer belongs to the cluster of `-b`, or to
@@ -204,9 +204,12 @@ impl Peers {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Option<Exit> {
-        if let Some(error) = self.older_peers.check_welcome(welcome, facts) {
-            return Some(Exit::Stop(Err(error)));
+        if older_peers::is_welcome_too_old(welcome, facts) {
+            self.warn_of_older_peer(address, facts, actions);
+            let error = self.older_peers.check_welcome(address, facts);
+            return error.map(|it| Exit::Stop(Err(it)));
         }
+        self.older_peers.learn_version(welcome, facts);
         self.founding.record(address, welcome, facts);
         let was_greeted = self.contacts.greeted(address);
         let is_joining = facts.phase == Phase::Joining;
@@ -337,8 +340,7 @@ impl Peers {
     /// Returns the version for a cluster that this founder creates. A founder that has announced
     /// none may run the previous release.
     pub(crate) fn founding_version(&self, facts: Facts<'_>) -> Version {
-        let oldest = OLDEST_LIVE_VERSION.min(facts.config.member.versions.max);
-        self.founding.common_version(facts).map_or(oldest, |common| common.max(oldest))
+        self.founding.common_version(facts).unwrap_or(facts.config.member.versions.min)
     }
 
     /// This replica has installed a snapshot, so it no longer needs the replicas that it asked to

@@ -32,8 +32,6 @@ pub(crate) enum NotReady {
     LoadingCode,
     /// The replica awaits an upgrade, and only this many other voters run methods.
     FewRunMethods(usize),
-    /// The replica awaits an upgrade, which the cluster version does not allow.
-    ReleaseFirst,
     /// The replica has no worker since an upgrade, and is not configured to await the next one.
     LeftBehind,
     NoMember,
@@ -49,6 +47,8 @@ pub(crate) enum NotReady {
     NewLeader,
     /// The cluster version must be raised before any call.
     OldVersion,
+    /// The ready-made classes get the source of this release.
+    Renewing,
     Electing,
     /// The link to or from this leader is broken. It serves with other members.
     CutOff(Address),
@@ -71,10 +71,6 @@ impl fmt::Display for NotReady {
             Self::FewRunMethods(_) => {
                 "only one other voter runs methods, and that voter must not be stopped"
             }
-            Self::ReleaseFirst => {
-                "the cluster has an earlier release, and a new release of ConCoord needs a rollout \
-                 of its own"
-            }
             Self::LeftBehind => "the replica was started without --await-upgrade",
             Self::NoMember => "the replica is no longer a member",
             Self::DiscardsStore => {
@@ -91,6 +87,7 @@ impl fmt::Display for NotReady {
             }
             Self::NewLeader => "the replica has just become the leader",
             Self::OldVersion => "the replicas are raising the cluster version of their stored data",
+            Self::Renewing => "the replicas are updating their ready-made classes, such as Jobs",
             Self::Electing => ELECTING,
             Self::CutOff(leader) => {
                 return write!(

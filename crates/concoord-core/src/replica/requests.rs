@@ -61,7 +61,6 @@ use concoord_protocol::activity::WorkerReport;
 use concoord_protocol::call::{Call, CallId, ConnectionId, Lack, Origin, Outcome, SessionId};
 use concoord_protocol::limits::{DEADLINE_NOTICE, RECEIVED_MAX, SESSION_IDLE_REPLY_BYTES};
 use concoord_protocol::message::{Answer, Request};
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{ReplicaId, View};
 
 use self::admission::{class_names, interface, refusal};
@@ -152,10 +151,6 @@ impl Requests {
 
     pub(crate) fn connected(&mut self, connection: ConnectionId, origin: Origin) {
         self.connections.add(connection, origin.bounded());
-    }
-
-    pub(crate) fn negotiated(&mut self, connection: ConnectionId, version: Version) {
-        self.connections.set_version(connection, version);
     }
 
     pub(crate) fn limited(&mut self, connection: ConnectionId, lack: Lack) {

@@ -99,12 +99,6 @@ impl Replica {
         self.base.machine.version()
     }
 
-    /// Whether the cluster version is too old for a history.
-    #[must_use]
-    pub fn predates_history(&self) -> bool {
-        self.base.machine.predates_history()
-    }
-
     /// Returns the position of the history that follows all records of an entry.
     #[must_use]
     pub fn history_after(&self, index: u64) -> Position {

@@ -28,8 +28,9 @@
 //! 6. At a commit, the second worker replaces the first one, and the next checkpoint makes the drafts
 //!    the state. At an abort, both are dropped. In both cases the deferred steps then run.
 //!
-//! In version 1, and if the code stays the same, the pause begins at once. A *rehearsal* takes all steps,
-//! and the state machine treats its commit as an abort.
+//! The pause begins at once if the code stays the same, in version 1, and in the upgrade with which the
+//! leader renews the ready-made classes (`base::renewal`). A *rehearsal* takes all steps, and the state
+//! machine treats its commit as an abort.
 //!
 //! # Spared classes
 //!
@@ -48,7 +49,7 @@
 //!
 //! # Replicas that can't take part
 //!
-//! From version 5 on, a replica may report that it is *unable*, for example because it awaits an upgrade
+//! A replica may report that it is *unable*, for example because it awaits an upgrade
 //! (`awaiting`). The leader neither waits for such a replica nor aborts for it, but still needs the
 //! majority of step 5. After the commit, a repair gives the replica the migrated objects.
 //!
@@ -84,7 +85,6 @@ use std::time::Duration;
 use concoord_protocol::call::CallId;
 use concoord_protocol::code::{Migration, Repeats, UpgradeError, UpgradeId};
 use concoord_protocol::error::ExternalError;
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{ReplicaId, Role};
 
 use crate::format::entry::Command;
@@ -275,12 +275,7 @@ impl Upgrades {
             });
         }
         if let Some(reason) = preparation.inability_of(facts.id(), facts) {
-            let report = if facts.view().version >= Version::V5 {
-                PeerMessage::Unable(preparation.id, reason)
-            } else {
-                PeerMessage::Prepared(preparation.id, Err(reason))
-            };
-            actions.send(facts.serving_leader()?, report);
+            actions.send(facts.serving_leader()?, PeerMessage::Unable(preparation.id, reason));
             return None;
         }
         let result = preparation.results.get(&facts.id())?.clone();
@@ -307,7 +302,7 @@ pub(crate) fn cancel_if_abandoned(
     let upgrade = facts.machine.state().upgrade.as_ref()?;
     // In a cluster, the operator might be connected to another member.
     let is_abandoned =
-        facts.serves_folder() && facts.is_serving_leader() && !is_awaited(upgrade.call);
+        facts.serves_folder() && facts.is_serving_leader() && !is_awaited(upgrade.operator()?);
     is_abandoned.then_some(Command::EndUpgrade(upgrade.migration.id, Err(UpgradeError::Cancelled)))
 }
 
@@ -368,12 +363,6 @@ impl Preparation {
         let mut unable = Vec::new();
         for (member, role) in view.members.iter().filter(|(member, _)| !member.witness) {
             if let Some(reason) = self.inability_of(member.id, facts) {
-                if view.version < Version::V5 {
-                    return Some(Err(UpgradeError::MigrationFailed(
-                        member.address.clone(),
-                        reason,
-                    )));
-                }
                 unable.push(format!("{}: {reason}", member.address));
                 continue;
             }

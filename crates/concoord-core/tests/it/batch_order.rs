@@ -5,8 +5,8 @@ use concoord_protocol::call::{ObjectName, Refusal};
 use concoord_protocol::value::Value;
 
 use crate::sim::{SECOND, cluster, durable_fault, fault, for_seeds, restart_all};
+use crate::world::World;
 use crate::world::clients::{ClientId, Submitted};
-use crate::world::{RELEASE_2_3, World};
 
 /// Each batch appends rising numbers from a range of this size.
 const ITEMS_PER_BATCH: i64 = 1_000_000;
@@ -126,15 +126,4 @@ fn calls_of_a_batch_keep_their_order_under_faults() {
         }
         world
     });
-}
-
-/// Replicas of release 2.3 run each call when it arrives, so all replicas of such a cluster must.
-#[test]
-fn cluster_version_4_lets_calls_of_a_batch_overtake() {
-    let has_overtaking_call = |seed: u64| {
-        let mut world = World::new(seed ^ 0xBA7C_0000);
-        world.release = RELEASE_2_3;
-        run_batches(&mut world).iter().any(|batch| !batch.appended(&world).is_sorted())
-    };
-    assert!((0..100).any(has_overtaking_call));
 }

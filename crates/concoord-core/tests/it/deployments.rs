@@ -7,17 +7,14 @@ use crate::sim::{
     SECOND, add_clients, any_end, check_calls, for_seeds, recover_and_check, seeds, shuffled,
 };
 use crate::world::disk::End;
-use crate::world::{RELEASE_2_3, World};
+use crate::world::{NEXT_RELEASE, World};
 
-const NEW: Versions = Versions::SUPPORTED;
-
-/// Returns stopped durable nodes that all have the same command, and the previous release.
+/// Returns stopped durable nodes that all have the same command.
 fn founders(seed: u64, count: usize) -> World {
     let mut world = World::new(seed ^ 0xF0D0_0000);
     world.durable = true;
     world.same_host = false;
     world.removes_durable = false;
-    world.release = RELEASE_2_3;
     for _ in 0..count {
         let node = world.add_node();
         world.founders.push(world.address(node));
@@ -67,8 +64,8 @@ fn one_cluster_is_founded_moved_and_upgraded_under_faults() {
 fn old_replica_is_refused_if_the_version_is_raised_right_after_its_handshake() {
     for seed in seeds(10) {
         let mut world = founders(seed, 3);
-        world.install(0, NEW);
-        world.install(1, NEW);
+        world.install(0, NEXT_RELEASE);
+        world.install(1, NEXT_RELEASE);
         start_all(&mut world);
         let old = world.add_node();
         world.install(old, world.release);
@@ -77,7 +74,7 @@ fn old_replica_is_refused_if_the_version_is_raised_right_after_its_handshake() {
         world.pause(old, 60 * SECOND);
         world.run_for(SECOND / 10);
         world.remove(2, 0);
-        let is_raised = |view: View| view.version == NEW.max;
+        let is_raised = |view: View| view.version == NEXT_RELEASE.max;
         world.wait_for(20 * SECOND, |world| {
             (0..2).all(|it| world.view_of(it).is_some_and(is_raised))
         });
@@ -118,7 +115,7 @@ fn found_under_faults(world: &mut World) {
     for node in 0..world.nodes() {
         cut_any_link(world);
         if node > 0 && world.random.chance(50) {
-            world.install(node, NEW);
+            world.install(node, NEXT_RELEASE);
         }
         if world.random.chance(80) {
             start(world, node);
@@ -163,7 +160,7 @@ fn settle(world: &mut World) {
         world.run_for(SECOND / 2);
         for node in 0..world.nodes() {
             if !world.is_up(node) {
-                world.install(node, NEW);
+                world.install(node, NEXT_RELEASE);
             }
         }
         let Some((view, agreed)) = world.view() else { continue };
@@ -210,7 +207,7 @@ fn maintain(world: &mut World) {
             if (0..world.nodes()).all(|other| world.address(other) != address) {
                 world.move_to(node, address);
             }
-            let release = if world.random.chance(70) { NEW } else { world.release };
+            let release = if world.random.chance(70) { NEXT_RELEASE } else { world.release };
             world.install(node, release);
             start(world, node);
         }
@@ -226,10 +223,10 @@ fn upgrade_all(world: &mut World) {
         if world.is_up(node) {
             world.crash(node, End::Killed);
         }
-        world.install(node, NEW);
+        world.install(node, NEXT_RELEASE);
     }
     settle(world);
-    world.wait_for(5 * SECOND, |world| world.view().unwrap().0.version == NEW.max);
+    world.wait_for(5 * SECOND, |world| world.view().unwrap().0.version == NEXT_RELEASE.max);
 }
 
 #[test]
@@ -315,10 +312,10 @@ fn any_majority_serves_after_all_replicas_were_stopped_one_by_one() {
 
 #[test]
 fn founders_serve_their_first_call_with_their_highest_common_version() {
-    let releases = [RELEASE_2_3, NEW];
+    let releases = [Versions::SUPPORTED, NEXT_RELEASE];
     for (seed, last) in (0..20).flat_map(|seed| releases.map(|last| (seed, last))) {
         let mut world = founders(seed, 3);
-        for (node, release) in [NEW, NEW, last].into_iter().enumerate() {
+        for (node, release) in [NEXT_RELEASE, NEXT_RELEASE, last].into_iter().enumerate() {
             world.install(node, release);
         }
         for node in shuffled(&mut world, 3) {
@@ -335,7 +332,7 @@ fn version_is_not_raised_while_a_member_is_stopped() {
     let mut world = running(3);
     for node in 0..3 {
         world.crash(node, End::Killed);
-        world.install(node, NEW);
+        world.install(node, NEXT_RELEASE);
         if node == 2 {
             world.crash(0, End::Killed);
         }
@@ -344,7 +341,7 @@ fn version_is_not_raised_while_a_member_is_stopped() {
     }
     assert_eq!(world.view().unwrap().0.version, world.release.max);
     start(&mut world, 0);
-    world.wait_for(5 * SECOND, |world| world.view().unwrap().0.version == NEW.max);
+    world.wait_for(5 * SECOND, |world| world.view().unwrap().0.version == NEXT_RELEASE.max);
 }
 
 #[test]

@@ -2,14 +2,13 @@
 
 use concoord::Error;
 use concoord_protocol::code::Repeats;
-use concoord_protocol::version::Versions;
 
 use crate::sim::{
     SECOND, add_clients, any_end, check_calls, cluster, for_seeds, recover_and_check, restart_all,
     vary_checkpoints,
 };
+use crate::world::World;
 use crate::world::disk::End;
-use crate::world::{RELEASE_2_3, World};
 
 const EXPECTED: [&str; 8] = [
     "conversion outlived a repair",
@@ -137,23 +136,6 @@ fn witness_counts_neither_for_readiness_nor_for_the_upgrade() {
     let upgrade = world.convert(1, Repeats::Timers);
     world.wait_for_result(upgrade).unwrap();
     check_calls(&mut world);
-}
-
-#[test]
-fn rollout_of_a_new_release_stops_if_it_also_changes_the_environment() {
-    let mut world = awaiting_world(0);
-    world.workers_crash = false;
-    world.release = RELEASE_2_3;
-    cluster(&mut world, 3);
-    world.crash(0, End::Killed);
-    world.install(0, Versions::SUPPORTED);
-    update(&mut world, 0, 1);
-    assert!(world.reason(0).contains("needs a rollout of its own"), "{}", world.reason(0));
-    assert!(!world.is_ready(0) && !world.has_served(0));
-    check_calls(&mut world);
-    update(&mut world, 0, 0);
-    assert!(world.is_ready(0));
-    recover_and_check(&mut world);
 }
 
 fn refusal<T: std::fmt::Debug>(result: Result<T, Error>) -> String {

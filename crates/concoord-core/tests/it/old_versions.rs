@@ -1,11 +1,12 @@
-//! Stored data of cluster versions 1 to 3: it is replayed, raised by a majority, and only then takes calls.
+//! Stored data of cluster versions 1 to 5: it is replayed, raised by a majority, and only then takes calls.
+//! The leader first renews its ready-made classes.
 
 use concoord::Error;
 use concoord_core::error::FatalError;
 use concoord_protocol::call::Refusal;
 use concoord_protocol::message::{AdminRequest, Request};
 use concoord_protocol::value::Value;
-use concoord_protocol::version::Versions;
+use concoord_protocol::version::{STEPS_FROM_2_X, Versions};
 use concoord_protocol::view::Role;
 
 use crate::list::LIST;
@@ -15,17 +16,18 @@ use crate::sim::{
 };
 use crate::world::clients::{Submitted, object};
 use crate::world::disk::End;
-use crate::world::{RELEASE_2_0, RELEASE_2_1, RELEASE_2_2, RELEASE_2_3, World};
+use crate::world::{RELEASE_2_0, RELEASE_2_1, RELEASE_2_2, RELEASE_2_3, RELEASE_2_4, World};
 
 const NEW: Versions = Versions::SUPPORTED;
-const OLD: [Versions; 3] = [RELEASE_2_0, RELEASE_2_1, RELEASE_2_2];
+const OLD: [Versions; 5] = [RELEASE_2_0, RELEASE_2_4, RELEASE_2_1, RELEASE_2_3, RELEASE_2_2];
 
 /// Runs the calls of a client at durable replicas of an old release, which the seed chooses.
 fn old_cluster(seed: u64, replicas: usize) -> World {
     let mut world = World::new(seed ^ 0x01D0_0000);
-    world.release = OLD[seed as usize % 3];
+    world.release = OLD[seed as usize % OLD.len()];
     world.hosted = true;
     world.has_sets = true;
+    world.has_ready_made = true;
     world.durable = true;
     world.same_host = false;
     world.removes_durable = false;
@@ -97,11 +99,15 @@ fn has_met_older_peer(world: &World, node: usize) -> bool {
 #[test]
 fn old_log_is_raised_and_its_last_call_skipped_under_faults() {
     let name = "old_log_is_raised_and_its_last_call_skipped_under_faults";
-    for_seeds(name, &["dump reloaded", "version raised", "snapshot received"], raise_under_faults);
+    for_seeds(
+        name,
+        &["dump reloaded", "version raised", "snapshot received", "renewal failed"],
+        raise_under_faults,
+    );
 }
 
 fn raise_under_faults(seed: u64) -> World {
-    let replicas = [3, 1, 3, 2, 5][seed as usize / 3 % 5];
+    let replicas = [3, 1, 3, 2, 5][seed as usize / OLD.len() % 5];
     let mut world = old_cluster(seed, replicas);
     let members = Vec::from_iter((0..replicas).map(|node| world.id(node)));
     if replicas > 2 && world.random.chance(50) {
@@ -114,6 +120,7 @@ fn raise_under_faults(seed: u64) -> World {
         log_hanging_call(&mut world);
     }
     install_new_release(&mut world);
+    world.failed_migrations_percent = *world.random.choose(&[0, 0, 30]);
     world.add_client(20);
     for _ in 0..world.random.within(&(4..12)) {
         for node in shuffled(&mut world, replicas) {
@@ -129,8 +136,10 @@ fn raise_under_faults(seed: u64) -> World {
         world.run_for(time);
         fault(&mut world);
     }
+    world.failed_migrations_percent = 0;
     restart_all(&mut world);
     recover_and_check(&mut world);
+    world.wait_for(60 * SECOND, World::is_renewed);
     check_calls(&mut world);
     assert!(is_raised(&world), "{}", world.dump());
     assert_eq!(Vec::from_iter((0..replicas).map(|node| world.id(node))), members);
@@ -165,6 +174,23 @@ fn fault(world: &mut World) {
 }
 
 #[test]
+fn calls_continue_while_the_renewal_fails_and_the_leader_tries_again() {
+    for seed in seeds(30) {
+        let mut world = old_cluster(seed, 3);
+        install_new_release(&mut world);
+        world.failed_migrations_percent = 100;
+        restart_all(&mut world);
+        world.wait_for(30 * SECOND, |world| world.counts().contains_key("renewal failed"));
+        check_calls(&mut world);
+        assert!(!world.is_renewed());
+
+        world.failed_migrations_percent = 0;
+        world.wait_for(60 * SECOND, World::is_renewed);
+        recover_and_check(&mut world);
+    }
+}
+
+#[test]
 fn two_of_three_raise_the_version_and_skip_the_last_call() {
     for seed in seeds(30) {
         let mut world = old_cluster(seed, 3);
@@ -184,7 +210,13 @@ fn two_of_three_raise_the_version_and_skip_the_last_call() {
         // The third replica is of no use with its old release.
         world.install(missing, world.release);
         start(&mut world, missing);
-        world.wait_for(5 * SECOND, |world| world.counts().contains_key("old release stopped"));
+        let log = world.log_on_disk(missing);
+        let is_told =
+            |text: &str| text.contains("refuses this replica") && text.contains(STEPS_FROM_2_X);
+        world.wait_for(5 * SECOND, |world| world.notes.iter().any(|(.., text)| is_told(text)));
+        check_calls(&mut world);
+        assert_eq!(world.log_on_disk(missing), log);
+        world.crash(missing, End::Killed);
         world.install(missing, NEW);
         start(&mut world, missing);
         recover_and_check(&mut world);
@@ -196,7 +228,7 @@ fn two_of_three_raise_the_version_and_skip_the_last_call() {
 #[test]
 fn lagging_voter_catches_up_after_the_raise_while_the_first_checkpoint_waits() {
     for seed in seeds(10) {
-        let mut world = old_cluster(3 * seed, 3);
+        let mut world = old_cluster(OLD.len() as u64 * seed, 3);
         assert_eq!(world.release, RELEASE_2_0);
         let lagging = world.follower();
         world.crash(lagging, End::Killed);
@@ -243,8 +275,8 @@ fn old_log_with_committed_upgrades_is_replayed() {
 
 #[test]
 fn witness_and_learner_of_an_old_cluster_keep_their_roles() {
-    // These seeds choose the releases 2.1 and 2.2. This build can't add a member as 2.0 did.
-    for seed in seeds(30).filter(|seed| seed % 3 > 0) {
+    // These seeds leave out release 2.0. This build can't add a member as 2.0 did.
+    for seed in seeds(30).filter(|seed| seed % OLD.len() as u64 > 0) {
         let mut world = old_cluster(seed, 2);
         let witness = world.add_node();
         world.witnesses.insert(witness);
@@ -295,31 +327,13 @@ fn replica_beside_old_peers_stops_and_its_old_release_continues() {
 
 #[test]
 fn new_replica_does_not_join_old_peers() {
-    for seed in 0..3 {
+    for seed in 0..OLD.len() as u64 {
         let mut world = old_cluster(seed, 1);
         let newcomer = world.add_node();
         world.install(newcomer, NEW);
         world.start(newcomer, vec![world.address(0)]);
         world.wait_for(5 * SECOND, |world| has_met_older_peer(world, newcomer));
         assert_eq!(world.view().unwrap().0.members.len(), 1);
-    }
-}
-
-/// Its folder has an old version, and its peers have an older release. But they have version 4.
-#[test]
-fn replica_that_has_missed_the_move_to_2_3_catches_up() {
-    for seed in seeds(30) {
-        let mut world = old_cluster(seed, 3);
-        install_new_release(&mut world);
-        for node in 0..2 {
-            world.install(node, RELEASE_2_3);
-            start(&mut world, node);
-        }
-        check_calls(&mut world);
-        start(&mut world, 2);
-        world.wait_for(10 * SECOND, |world| world.has_served(2));
-        recover_and_check(&mut world);
-        assert_eq!(world.view_of(2).unwrap().version, RELEASE_2_3.max);
     }
 }
 
@@ -345,7 +359,7 @@ fn replica_whose_log_raises_the_version_does_not_stop_for_an_old_peer() {
         start(&mut world, leader);
         world.run_for(5 * SECOND);
         assert!(world.is_up(leader) && !has_any_raised(&world), "{}", world.dump());
-        let warnings = world.notes.iter().filter(|(.., text)| text.contains("an older release"));
+        let warnings = world.notes.iter().filter(|(.., text)| text.contains("runs release 2.x"));
         assert_eq!(warnings.count(), 1, "{}", world.dump());
         install_new_release(&mut world);
         restart_all(&mut world);
@@ -356,7 +370,7 @@ fn replica_whose_log_raises_the_version_does_not_stop_for_an_old_peer() {
 
 #[test]
 fn replica_that_is_forced_to_continue_alone_raises_the_version() {
-    for seed in 0..3 {
+    for seed in 0..OLD.len() as u64 {
         let mut world = old_cluster(seed, 3);
         world.run_for(SECOND);
         install_new_release(&mut world);

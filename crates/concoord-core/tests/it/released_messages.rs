@@ -12,7 +12,7 @@ use concoord_core::peer::{PeerMessage, Received, Transfer};
 use concoord_protocol::code::{Repeats, UpgradeOptions};
 use concoord_protocol::message::{Answer, Hello, Request, Welcome, read_message};
 use concoord_protocol::platform::Platform;
-use concoord_protocol::version::{Version, Versions};
+use concoord_protocol::version::Version;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -23,8 +23,8 @@ fn decode<M: Debug + Serialize + DeserializeOwned>(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn messages_of_all_supported_versions_are_decoded() {
-    for version in Versions::SUPPORTED.min.0..=Version::RELEASED.0 {
+fn messages_of_all_released_versions_are_decoded() {
+    for version in Version::V1.0..=Version::RELEASED.0 {
         let folder =
             Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/released/{version}"));
         let mut decoded = String::new();

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::history::check;
 use crate::world::checks::{Counts, HANDOVER_FOR_PAUSES, QUORUM_LOST_BY_REMOVAL};
 use crate::world::disk::End;
-use crate::world::{RELEASE_2_3, Time, World};
+use crate::world::{NEXT_RELEASE, Time, World};
 
 pub(crate) const SECOND: Time = 1_000_000;
 
@@ -138,13 +138,12 @@ pub(crate) fn all(rows: &[&[&'static str]]) -> Vec<&'static str> {
     rows.concat()
 }
 
-/// Lets some clusters stay at the version of the previous release, some raise it, and some
+/// Lets some clusters move to the next release, and some
 /// workers crash or fail at checkpoints.
 pub(crate) fn vary_checkpoints(world: &mut World) {
-    match world.random.below(6) {
-        0 => world.release = RELEASE_2_3,
-        1 | 2 => world.first_release = Some(RELEASE_2_3),
-        _ => {}
+    if world.random.below(6) < 2 {
+        world.first_release = Some(world.release);
+        world.release = NEXT_RELEASE;
     }
     world.failed_checkpoints_percent = [0, 5, 20][world.random.below(3) as usize];
     world.workers_crash = world.random.chance(70);

@@ -15,6 +15,7 @@ mod lock_clients;
 mod migrations;
 mod network;
 mod nodes;
+mod ready_made;
 mod recorded;
 mod store_file;
 pub(crate) mod stores;
@@ -65,6 +66,13 @@ pub(crate) const RELEASE_2_2: Versions = Versions { min: Version::V1, max: Versi
 
 /// The protocol versions of release 2.3.
 pub(crate) const RELEASE_2_3: Versions = Versions { min: Version::V1, max: Version::V4 };
+
+/// The versions of release 2.4.
+pub(crate) const RELEASE_2_4: Versions = Versions { min: Version::V1, max: Version::V5 };
+
+/// The versions of the next minor release, to which a cluster moves one replica at a time.
+pub(crate) const NEXT_RELEASE: Versions =
+    Versions { min: Versions::SUPPORTED.max, max: Version(Versions::SUPPORTED.max.0 + 1) };
 
 /// Microseconds.
 pub(crate) type Time = u64;
@@ -167,6 +175,8 @@ pub(crate) struct World {
     pub(crate) hosted: bool,
     /// Whether the state contains sets. Their order then depends on the checkpoints.
     pub(crate) has_sets: bool,
+    /// Whether the first code of the cluster has ready-made classes.
+    pub(crate) has_ready_made: bool,
     /// Whether replicas persist their log.
     pub(crate) durable: bool,
     /// Bytes of log after which a replica saves its state.
@@ -295,6 +305,7 @@ impl World {
             reorders_messages: false,
             hosted: false,
             has_sets: false,
+            has_ready_made: false,
             durable: false,
             snapshot_bytes: 20_000,
             release: Versions::SUPPORTED,

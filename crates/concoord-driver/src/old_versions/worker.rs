@@ -1,5 +1,5 @@
 //! Serves the requests of cluster version 1, which keeps all objects in memory and has no records.
-//! `_host/legacy/version1.py` implements its rules, which must never change.
+//! `_host/old_versions/version1.py` implements its rules, which must never change.
 
 use bytes::Bytes;
 use concoord_protocol::call::{Outcome, Refusal};
@@ -117,7 +117,7 @@ pub(crate) fn serve_dump(
 
 impl Version1Host {
     pub(crate) fn new(py: Python<'_>, host: &Host) -> PyResult<Self> {
-        let module = py.import("concoord._host.legacy.version1")?;
+        let module = py.import("concoord._host.old_versions.version1")?;
         module.call_method1("Version1Host", (host,))?.extract()
     }
 

@@ -49,6 +49,7 @@ struct Loaded {
     sources: BTreeMap<String, Vec<u8>>,
     warnings: Vec<String>,
     platform: BTreeMap<String, String>,
+    needs_renewal: bool,
 }
 
 pub(super) struct Service<'py> {
@@ -293,7 +294,12 @@ impl<'py> Service<'py> {
             interfaces: interfaces.collect::<PyResult<_>>()?,
             sources: loaded.sources.into_iter().map(|(path, text)| (path, text.into())).collect(),
         };
-        Ok(FromWorker::Loaded(code, loaded.warnings, Platform(loaded.platform)))
+        Ok(FromWorker::Loaded {
+            code,
+            warnings: loaded.warnings,
+            platform: Platform(loaded.platform),
+            needs_renewal: loaded.needs_renewal,
+        })
     }
 
     fn follow(&mut self, version: Version) -> PyResult<()> {

@@ -131,8 +131,8 @@ impl Interfaces {
         kept.collect()
     }
 
-    /// Encodes this as a [`Code`] with only interfaces. The other names follow it, if there are any:
-    /// release 2.0 ignores these bytes.
+    /// Encodes this as a [`Code`] with only interfaces. The other names follow it, if there are any.
+    /// Old logs have such results, so the encoding is a stored format.
     #[must_use]
     pub fn into_value(self) -> Value {
         let code = Code { interfaces: self.own, ..Code::default() };
@@ -222,15 +222,5 @@ mod tests {
         let unchanged = Interfaces { kept: BTreeMap::new(), ..after.clone() };
         assert_eq!(after.kept_in(&unchanged), after.kept);
         assert_eq!(Interfaces::from_value(&after.clone().into_value()), Some(after));
-    }
-
-    #[test]
-    fn release_2_0_reads_the_interfaces_as_code() {
-        let code = Code { interfaces: cluster().own, ..Code::default() };
-        assert_eq!(Code::from_value(&cluster().into_value()).as_ref(), Some(&code));
-        assert_eq!(Interfaces::from_value(&cluster().into_value()), Some(cluster()));
-        let plain = Interfaces { renamed: BTreeMap::new(), ..cluster() };
-        assert_eq!(Interfaces::from_value(&code.to_value()).as_ref(), Some(&plain));
-        assert_eq!(plain.into_value(), code.to_value());
     }
 }

@@ -60,22 +60,19 @@ pub enum Request {
     /// itself, so keys never enter the log.
     Keys(KeyChange),
     /// Return the names of the hosted and the embedded classes. Unlike a call, this needs no
-    /// session. [`Answer::ClassNames`] follows. A replica of release 2.0 closes the connection.
+    /// session. [`Answer::ClassNames`] follows.
     ClassNames,
-    /// Return the quotas and the usage. [`Answer::Quotas`] follows. A replica of release 2.0 closes
-    /// the connection.
+    /// Return the quotas and the usage. [`Answer::Quotas`] follows.
     Quotas,
     /// Return the next events of an object. No other open poll of the connection may have this number.
-    /// [`Answer::Events`] follows. A replica of release 2.0 closes the connection.
+    /// [`Answer::Events`] follows.
     Events(u64, EventPoll),
     /// No reader waits for the poll with this number any more. It may still be answered.
     CancelEvents(u64),
-    /// Return how much history the replica has. [`Answer::History`] follows. A replica of release 2.0
-    /// closes the connection.
+    /// Return how much history the replica has. [`Answer::History`] follows.
     History,
     /// The caller will wait this much longer for the reply to the call. If the worker has no time
-    /// for the call until then, its reply is [`Refusal::Cancelled`]. This and the following
-    /// requests need version 3.
+    /// for the call until then, its reply is [`Refusal::Cancelled`].
     Deadline(CallId, Duration),
     /// [`Answer::Window`] follows.
     Window,

@@ -51,7 +51,7 @@ pub struct PeerHello {
     /// The purpose of the connection.
     pub purpose: Purpose,
     /// The embedded classes in the program of the sender. Release 2.0 ends its hello before this
-    /// field, and ignores it.
+    /// field, and its replicas must still be told how to upgrade.
     #[serde(skip_serializing_if = "Vec::is_empty", deserialize_with = "empty_at_end")]
     pub embedded: Vec<String>,
 }

@@ -513,9 +513,17 @@ impl StepProgress {
 /// A message of the worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromWorker {
-    /// The classes are loaded. Their interfaces are in the requested order. The texts are warnings
-    /// about methods, if the classes were loaded from the files on this host.
-    Loaded(Code, Vec<String>, Platform),
+    /// The classes are loaded.
+    Loaded {
+        /// Their code, with the interfaces in the requested order.
+        code: Code,
+        /// Warnings about methods, if the classes were loaded from the files on this host.
+        warnings: Vec<String>,
+        /// What results may depend on, besides the code.
+        platform: Platform,
+        /// Whether the worker's release has other [ready-made files](Code::ready_made_files) than the code.
+        needs_renewal: bool,
+    },
     /// The classes can't be loaded. The text is the reason, for operators.
     NotLoaded(String),
     /// The progress of these steps, in order. Calls that a step has ended come before its own end.

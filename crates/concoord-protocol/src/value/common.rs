@@ -1,14 +1,11 @@
 //! Detects *common values* in arguments and results. These are values of widely used Python types
 //! for which the encoding has no type of its own, such as a `deque` or a numpy array.
 //!
-//! A common value is encoded as an instance of a class in a reserved module, so replicas of all
-//! releases can store it and pass it on. But a worker before cluster version 4, or a client before
-//! release 2.3, would decode it as a stand-in for an unknown class. So such a call fails instead,
-//! with the error that it got before these values could be sent.
+//! A common value is encoded as an instance of a class in a reserved module. Such a result may show the
+//! attributes of an object, so a client gets it only if its token has that right.
 
-use super::{Arguments, Exception, ExceptionDetails, Instance, PARTLY_RUN, Value};
-use crate::call::{Call, Lack, Outcome};
-use crate::operation::Operation;
+use super::{Exception, ExceptionDetails, Instance, PARTLY_RUN, Value};
+use crate::call::{Lack, Outcome};
 
 /// The module name that marks an encoded instance as a common value, such as a `deque`. No real
 /// Python module has this name.
@@ -21,11 +18,8 @@ pub const MODULE: &str = "concoord.common";
 /// client could take an item from a queue, and lose it to the error.
 pub const ERROR: &str = "__error__";
 
-/// Replaces the method of a call that a cluster before version 4 must not run. All releases refuse it.
-pub const TOO_NEW: &str = "_this_argument_needs_release_2_3";
-
 impl Lack {
-    /// Checks whether a client with this lack (an old release, or a missing right) may receive the
+    /// Checks whether a client with this lack may receive the
     /// encoded result. Returns the message of a `TypeError` if the result contains a common value,
     /// such as a `deque`, that the client must not get.
     #[must_use]
@@ -62,31 +56,6 @@ impl Outcome {
         }
         self.add_warnings(&warnings);
     }
-}
-
-/// Returns whether a call has a common value, such as a `deque`, in its arguments. For a
-/// transaction, this checks the arguments of each call in the transaction.
-pub(crate) fn is_in(call: &Call) -> bool {
-    if call.method != Operation::Transaction.method() {
-        return is_in_arguments(&call.arguments);
-    }
-    let is_in_call = |inner: &Value| {
-        let Value::List(parts) = inner else { return false };
-        parts.iter().any(|part| matches!(part, Value::Bytes(it) if is_in_arguments(it)))
-    };
-    suspect(&call.arguments).is_some_and(|calls| calls.positional.iter().any(is_in_call))
-}
-
-fn is_in_arguments(encoded: &[u8]) -> bool {
-    let Some(arguments) = suspect(encoded) else { return false };
-    let keyword = arguments.keyword.iter().map(|(_, value)| value);
-    arguments.positional.iter().chain(keyword).any(|value| find(value, &|_| Some("")).is_some())
-}
-
-/// Decodes arguments if a quick scan of their bytes shows that they may contain a common value.
-/// Otherwise returns `None`, which saves the decoding for most calls.
-fn suspect(encoded: &[u8]) -> Option<Arguments> {
-    has_module(encoded).then(|| Arguments::decode(encoded).ok())?
 }
 
 fn has_module(encoded: &[u8]) -> bool {
@@ -126,8 +95,6 @@ fn find<'a>(value: &'a Value, pick: &dyn Fn(&'a Instance) -> Option<&'a str>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::call::ObjectName;
-    use crate::transaction;
     use crate::value::InstanceKind;
 
     fn nested_range(uncompared: Vec<(String, Value)>) -> Value {
@@ -143,38 +110,17 @@ mod tests {
         Value::Map(vec![("key".into(), Value::List(vec![Value::Instance(Box::new(range))]))])
     }
 
-    fn calls_with(value: Value) -> [Call; 2] {
-        let encode = |it| Arguments { positional: vec![it], keyword: vec![] }.encode().unwrap();
-        let arguments = encode(value);
-        let inner = encode(transaction::argument(&ObjectName::default(), "put", &arguments, None));
-        let method = Operation::Transaction.method().into();
-        [
-            Call { method: "put".into(), arguments, ..Call::default() },
-            Call { method, arguments: inner, ..Call::default() },
-        ]
-    }
-
     #[test]
-    fn older_cluster_refuses_common_values_but_not_their_bytes() {
-        for call in calls_with(nested_range(vec![])) {
-            assert_eq!(call.before_version_4().unwrap().method, TOO_NEW);
-        }
-        for call in calls_with(Value::Bytes(nested_range(vec![]).encode().unwrap().to_vec())) {
-            assert_eq!(call.before_version_4(), None);
-        }
-    }
-
-    #[test]
-    fn older_client_gets_an_error_only_from_a_worker() {
-        let for_older = |value: Value| {
+    fn limited_client_gets_an_error_only_from_a_worker() {
+        let for_limited = |value: Value| {
             let mut outcome = Outcome::Returned(value.encode().unwrap());
             outcome.add_warnings(&["it must not hide the value".into()]);
-            outcome.refuse_common_values(Lack::Release);
+            outcome.refuse_common_values(Lack::Right);
             outcome
         };
-        assert!(matches!(for_older(nested_range(vec![])), Outcome::Returned(_)));
+        assert!(matches!(for_limited(nested_range(vec![])), Outcome::Returned(_)));
         let marked = nested_range(vec![(ERROR.into(), "cannot encode range".into())]);
-        let mut refused = for_older(marked);
+        let mut refused = for_limited(marked);
         refused.take_warnings();
         let Outcome::Raised(encoded) = refused else { panic!("{refused:?}") };
         assert!(matches!(Value::decode(&encoded), Ok(Value::Exception(it)) if it.is_partly_run()));

@@ -1,9 +1,8 @@
 //! Removes the names of time zones from encoded values. A name follows the text of a `datetime` in
 //! brackets, as in RFC 9557: `2027-03-27T12:00:00+01:00[Europe/Berlin]`.
 //!
-//! Only Python code understands these names, and only from protocol version 4 on. So the names must
-//! be removed before a value goes to any other receiver. The UTC offset is kept, so the value still
-//! means the same moment.
+//! Only Python code understands these names, so they must be removed before a value goes to any other
+//! receiver. The UTC offset is kept, so the value still means the same moment.
 
 use bytes::Bytes;
 use minicbor::Decoder;
@@ -11,20 +10,9 @@ use minicbor::data::Type;
 use minicbor::decode::Error;
 
 use super::{SizeLimit, ValueWriter, tag};
-use crate::call::Call;
-use crate::operation::Operation;
 
 /// The byte that encodes [`tag::DATE_TIME`] in CBOR.
 const DATE_TIME_BYTE: u8 = 0xc0;
-
-/// Says whether the byte strings inside an encoded value are opaque data, or are encoded values
-/// that may contain names of time zones themselves.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ByteStrings {
-    Data,
-    /// Each byte string holds the encoded arguments of one call of a transaction.
-    Encodings,
-}
 
 /// Returns the text of a `datetime` without the name of its zone.
 #[must_use]
@@ -46,7 +34,7 @@ pub fn may_have_names(encoded: &[u8]) -> bool {
 /// Returns `None` if there is no name to remove, or if the encoding is invalid.
 #[must_use]
 pub fn removed(encoded: &[u8]) -> Option<Bytes> {
-    rewrite(encoded, ByteStrings::Data).ok()?
+    rewrite(encoded).ok()?
 }
 
 /// Removes the names of time zones from an encoded value, in place.
@@ -56,19 +44,11 @@ pub fn remove(encoded: &mut Bytes) {
     }
 }
 
-/// Returns the arguments of a call without the names of time zones, like [`removed`]. For a
-/// transaction, this also covers the arguments of each call in the transaction.
-pub(crate) fn removed_from_arguments(call: &Call) -> Option<Bytes> {
-    let is_transaction = call.method == Operation::Transaction.method();
-    let strings = if is_transaction { ByteStrings::Encodings } else { ByteStrings::Data };
-    rewrite(&call.arguments, strings).ok()?
-}
-
 /// Copies an encoded value, and leaves out the names of time zones. Returns `None` if it has none.
 ///
 /// In CBOR, the length of an array or map counts items, not bytes. So a text can be shortened
 /// without updating the containers around it.
-fn rewrite(encoded: &[u8], strings: ByteStrings) -> Result<Option<Bytes>, Error> {
+fn rewrite(encoded: &[u8]) -> Result<Option<Bytes>, Error> {
     if !may_have_names(encoded) {
         return Ok(None);
     }
@@ -93,12 +73,6 @@ fn rewrite(encoded: &[u8], strings: ByteStrings) -> Result<Option<Bytes>, Error>
                 to.str(without_name(text));
                 copied = from.position();
             }
-        } else if kind == Type::Bytes && strings == ByteStrings::Encodings {
-            if let Some(plain) = removed(from.bytes()?) {
-                to.encoded(before);
-                to.bytes(&plain);
-                copied = from.position();
-            }
         } else {
             from.skip()?;
         }
@@ -113,8 +87,6 @@ fn rewrite(encoded: &[u8], strings: ByteStrings) -> Result<Option<Bytes>, Error>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::call::ObjectName;
-    use crate::transaction;
     use crate::value::{Arguments, Value};
 
     const PLAIN: &str = "2027-03-27T12:00:00+01:00";
@@ -134,18 +106,6 @@ mod tests {
     fn only_the_names_of_zones_are_removed() {
         assert_eq!(removed(&arguments(ZONED)), Some(arguments(PLAIN)));
         assert_eq!(removed(&arguments(PLAIN)), None);
-    }
-
-    #[test]
-    fn calls_of_a_transaction_lose_their_zones() {
-        let call_with = |time: &str| {
-            let inner =
-                transaction::argument(&ObjectName::default(), "put", &arguments(time), None);
-            let outer = Arguments { positional: vec![inner], keyword: Vec::new() };
-            let method = Operation::Transaction.method().into();
-            Call { method, arguments: outer.encode().unwrap(), ..Call::default() }
-        };
-        assert_eq!(call_with(ZONED).before_version_4(), Some(call_with(PLAIN)));
     }
 
     #[test]

@@ -47,9 +47,6 @@ impl HistoryReaders {
     }
 
     pub(crate) fn status(&self) -> HistoryStatus {
-        if self.replica.predates_history() {
-            return HistoryStatus::default();
-        }
         let status = self.replica.status_without_digest();
         let members = status.view.into_iter().flat_map(|it| it.members);
         HistoryStatus {
@@ -71,9 +68,6 @@ impl HistoryReaders {
         let Some(history) = &self.history else {
             return Ok(self.lacks_history("it was started with --history 0"));
         };
-        if self.replica.predates_history() {
-            return Ok(self.lacks_history("nothing is recorded until all replicas run release 2.1"));
-        }
         let end = self.replica.history_end();
         let name = client.identity().client_name().map(str::to_owned);
         let turn = Rc::clone(self.turns.borrow_mut().entry(name).or_default());

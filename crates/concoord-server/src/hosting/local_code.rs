@@ -11,7 +11,7 @@ use std::sync::Arc;
 use concoord_core::error::RestoreError;
 use concoord_core::format::durable::{Content, Snapshot};
 use concoord_core::replica::{Hosting, Replica};
-use concoord_protocol::code::{Code, FORMER_NAMES, Migration};
+use concoord_protocol::code::{Code, FORMER_NAMES, Migration, READY_MADE_FOLDER};
 use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::version::{Version, Versions};
 use concoord_store::{Store, Tables};
@@ -77,8 +77,8 @@ pub(crate) fn report_difference(local: &Code, packages: Option<PackageRule>, rep
     let Some(class) = local.classes().into_iter().next() else { return };
     let fingerprint = local.fingerprint.with_rule(rule);
     let mut differing = Vec::from_iter(fingerprint.differing(&cluster.fingerprint));
-    // No host has that file.
-    differing.retain(|name| *name != FORMER_NAMES);
+    // No host has the file of former names, and the leader renews the ready-made classes itself.
+    differing.retain(|name| *name != FORMER_NAMES && !name.starts_with(READY_MADE_FOLDER));
     if local.classes() != cluster.classes() {
         // Other classes have other files and packages, so compare only what both sides have.
         differing.retain(|name| {

@@ -7,6 +7,7 @@
 mod migrated_process;
 mod output;
 mod process;
+mod ready_made;
 mod state_pipes;
 mod supervisor;
 #[cfg(test)]
@@ -147,6 +148,11 @@ impl Worker {
         self.host.journal.borrow_mut().set_last_partial(Rc::clone(&monitor.last_partial));
         monitor.largest.borrow_mut().tables = Some(self.host.tables.clone());
         assert!(self.host.monitor.set(Rc::clone(monitor)).is_ok(), "a worker has one replica");
+    }
+
+    /// Returns a task that tells the replica whether the code has the ready-made classes of this release.
+    pub(crate) fn check_ready_made(&self) -> Task {
+        Task::spawn(ready_made::check(Rc::clone(&self.host)))
     }
 
     pub(crate) fn code(&self) -> &Arc<Code> {

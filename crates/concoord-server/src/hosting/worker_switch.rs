@@ -36,6 +36,8 @@ pub(crate) struct WorkerSwitch {
     monitor: Rc<Monitor>,
     /// `None` if the replica has no hosted classes, or no code yet.
     current: Option<Rc<Worker>>,
+    /// See [`Worker::check_ready_made`].
+    ready_made_check: Option<Task>,
     next: Option<NextWorker>,
     /// `None` if this replica keeps no process of a rehearsal.
     rehearsed: Option<RehearsedProcess>,
@@ -69,6 +71,7 @@ impl WorkerSwitch {
             worker.set_monitor(&monitor);
             worker.tables().replace(store.clone(), Tables::new());
         }
+        let ready_made_check = worker.as_ref().map(Worker::check_ready_made);
         let current = worker.map(Rc::new);
         Self {
             spec,
@@ -76,6 +79,7 @@ impl WorkerSwitch {
             inbox,
             monitor,
             current,
+            ready_made_check,
             next: None,
             rehearsed: None,
             waiting: VecDeque::new(),
@@ -287,6 +291,7 @@ impl WorkerSwitch {
                 worker.request(read);
             }
         }
+        self.ready_made_check = worker.as_ref().map(Worker::check_ready_made);
         self.current = worker.map(Rc::new);
         // Problems of the old worker no longer matter.
         self.inbox.post(Event::WorkerAvailable(Ok(())));

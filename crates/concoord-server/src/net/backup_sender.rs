@@ -33,7 +33,6 @@ pub(crate) async fn send_backup(
     tracing::info!("a backup was not sent: {error}");
     connection.push(&Answer::NoBackup(error.to_string()));
     drop(connection.drained().await);
-    // An older client would wait for further parts.
     connection.close();
     false
 }

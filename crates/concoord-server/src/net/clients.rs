@@ -31,7 +31,6 @@ use concoord_protocol::retention::Retention;
 use concoord_protocol::token_report::TokenReport;
 use concoord_protocol::transaction;
 use concoord_protocol::value::{Arguments, Value};
-use concoord_protocol::version::Version;
 
 use crate::access::{AuditLog, Authenticator, Authorizer, Filtered, Source};
 use crate::history::HistoryReaders;
@@ -85,8 +84,6 @@ struct ConnectedClient {
     connection: Rc<Connection>,
     authorizer: Authorizer,
     source: Source,
-    /// The highest protocol version of the client.
-    version: Version,
     calls: OpenCalls,
     /// The queries of the history that the core has not confirmed yet, by their sequence numbers.
     queries: RefCell<BTreeMap<u64, Query>>,
@@ -99,13 +96,7 @@ struct ConnectedClient {
 impl ConnectedClient {
     /// Returns why it gets no common values, if so.
     fn lack(&self) -> Option<Lack> {
-        if self.version < Version::V4 {
-            Some(Lack::Release)
-        } else if self.authorizer.identity().gets_common_values() {
-            None
-        } else {
-            Some(Lack::Right)
-        }
+        if self.authorizer.identity().gets_common_values() { None } else { Some(Lack::Right) }
     }
 }
 
@@ -167,7 +158,6 @@ impl Clients {
             connection: Rc::clone(&connection),
             authorizer,
             source,
-            version: hello.versions.max,
             calls: OpenCalls::default(),
             queries: RefCell::default(),
             has_edited: Cell::new(false),
@@ -176,9 +166,6 @@ impl Clients {
         self.connections.borrow_mut().insert(id, Rc::clone(&client));
         usage.connections.update(|count| count + 1);
         self.inbox.post(Event::Connected(id, hello.origin));
-        if let Welcome::Client { version, .. } = welcome {
-            self.inbox.post(Event::Negotiated(id, version));
-        }
         if let Some(lack) = client.lack() {
             self.inbox.post(Event::Limited(id, lack));
         }
@@ -556,18 +543,10 @@ impl Clients {
         if let Answer::Reply { sequence, .. } | Answer::Parked { sequence } = answer {
             self.metrics.call_answered(sequence, &client.calls);
         }
-        if let Answer::Reply { outcome, .. } = &mut answer {
-            if client.version < Version::V4 {
-                outcome.make_plain();
-            }
-            if let Some(lack) = client.lack() {
-                outcome.refuse_common_values(lack);
-            }
-        }
-        if let Answer::Host(report) = &mut answer
-            && client.version < Version::V5
+        if let Answer::Reply { outcome, .. } = &mut answer
+            && let Some(lack) = client.lack()
         {
-            report.limit_to_version_4();
+            outcome.refuse_common_values(lack);
         }
         // The core knows neither the sockets nor the publishers.
         if let Answer::Status(status) = &mut answer {

@@ -92,7 +92,7 @@ impl FolderListener {
 
 impl Listener {
     /// Listens only for clients of the same host: in the data folder, and under the name of the
-    /// address. The name serves programs of release 2.3, and file systems without sockets.
+    /// address. The name serves file systems without sockets, and folders that were moved.
     pub(crate) fn without_port(
         same_process: MemoryListener,
         advertised: &Address,

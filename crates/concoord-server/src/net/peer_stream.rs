@@ -13,8 +13,6 @@ use bytes::BytesMut;
 use concoord_core::peer::PeerMessage;
 use concoord_protocol::limits::{FRAME_BYTES_MAX, PEER_UNREAD_BYTES_MAX};
 use concoord_protocol::message::{FrameError, read_message, take_frame, write_frame};
-use concoord_protocol::version::Version;
-use concoord_protocol::view::Member;
 use tokio::sync::Notify;
 
 use crate::net::connection::Connection;
@@ -26,9 +24,6 @@ pub(super) const PIECE_BYTES: usize = 16 << 10;
 /// The sending end of the stream to another replica.
 pub(super) struct PeerStream {
     pub(super) connection: Rc<Connection>,
-    /// Whether the peer accepts a message in several pieces. Earlier releases don't, so no urgent
-    /// message overtakes others on a stream to them.
-    takes_pieces: bool,
     /// The encoded messages that are not urgent and wait to be sent. The beginning of the first
     /// message may have been sent already.
     waiting: RefCell<BytesMut>,
@@ -37,15 +32,14 @@ pub(super) struct PeerStream {
 }
 
 impl PeerStream {
-    pub(super) fn new(connection: Rc<Connection>, peer: &Member) -> Self {
+    pub(super) fn new(connection: Rc<Connection>) -> Self {
         connection.raise_unread_limit();
-        let takes_pieces = peer.versions.max >= Version::V4;
-        Self { connection, takes_pieces, waiting: RefCell::default(), blocked: Notify::new() }
+        Self { connection, waiting: RefCell::default(), blocked: Notify::new() }
     }
 
     /// Queues a message for the next [`PeerStream::flush`].
     pub(super) fn push(&self, message: &PeerMessage) {
-        if !self.takes_pieces || message.is_urgent() {
+        if message.is_urgent() {
             self.connection.push(message);
             return;
         }
@@ -132,14 +126,13 @@ mod tests {
     use concoord_auth::Channel;
     use concoord_protocol::call::SessionId;
     use concoord_protocol::message::AdminRequest;
-    use concoord_protocol::view::ReplicaId;
 
     use super::*;
     use crate::net::connection::FrameBudget;
 
     /// Sends two large messages, a small one and an urgent one, in this order. Returns their
     /// positions in that list (0 to 3), in the order in which the messages have arrived.
-    async fn order_of_arrival(version: Version) -> Vec<usize> {
+    async fn order_of_arrival() -> Vec<usize> {
         let (near, far) = UnixStream::pair().unwrap();
         let open = |socket: UnixStream| {
             socket.set_nonblocking(true).unwrap();
@@ -147,9 +140,7 @@ mod tests {
             Connection::new(stream, Channel::default())
         };
         let ((connection, mut near), (_far, mut far)) = (open(near), open(far));
-        let mut peer = Member::new(ReplicaId(1), ([127, 0, 0, 1], 1).into());
-        peer.versions.max = version;
-        let stream = PeerStream::new(connection, &peer);
+        let stream = PeerStream::new(connection);
         let large =
             |text: &str| PeerMessage::AdminRefused(AdminRequest::ForceSolo, text.repeat(3 << 20));
         let urgent = PeerMessage::ActiveSessions(vec![SessionId(1)]);
@@ -178,11 +169,6 @@ mod tests {
 
     #[tokio::test]
     async fn only_urgent_messages_overtake() {
-        assert_eq!(order_of_arrival(Version::V4).await, [3, 0, 1, 2]);
-    }
-
-    #[tokio::test]
-    async fn earlier_release_gets_all_messages_in_order() {
-        assert_eq!(order_of_arrival(Version::V3).await, [0, 1, 2, 3]);
+        assert_eq!(order_of_arrival().await, [3, 0, 1, 2]);
     }
 }

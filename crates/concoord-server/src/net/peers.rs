@@ -256,7 +256,7 @@ impl OutgoingPeers {
         }
         let id = greeted.member.id;
         let (stream, ended) = loop {
-            let stream = Rc::new(PeerStream::new(Rc::clone(&greeted.connection), &greeted.member));
+            let stream = Rc::new(PeerStream::new(Rc::clone(&greeted.connection)));
             let entry = (address.clone(), Rc::clone(&stream));
             if let Some((_, replaced)) = self.streams.borrow_mut().insert(id, entry) {
                 replaced.connection.close();
@@ -358,7 +358,7 @@ impl IncomingPeers {
             Purpose::Greet => Ok(()),
             Purpose::Stream => tokio::select! {
                 ended = self.receive(&connection, &mut reader, id) => ended,
-                never = self.platforms.tell(&hello.member, &connection) => match never {},
+                never = self.platforms.tell(&connection) => match never {},
             },
             Purpose::Snapshot => self.snapshots.receive(&connection, &mut reader, id).await,
         };

@@ -1,7 +1,7 @@
 //! Logs a warning if another replica has a different [`Platform`], such as other time zone data.
 //! Hosted methods may then compute different results on the two hosts.
 //!
-//! From protocol version 4 on, a replica sends its platform to each peer that connects to it, and
+//! A replica sends its platform to each peer that connects to it, and
 //! sends it again whenever it has a new worker. No decision of the replica depends on platforms, so
 //! the core does not see them.
 
@@ -11,8 +11,6 @@ use std::convert::Infallible;
 
 use concoord_protocol::address::Address;
 use concoord_protocol::platform::Platform;
-use concoord_protocol::version::Version;
-use concoord_protocol::view::Member;
 use tokio::sync::watch;
 
 use crate::net::connection::Connection;
@@ -32,11 +30,11 @@ impl Platforms {
     /// Sends this replica's platform (the versions of its time zone data and the like) to a peer,
     /// now and after each change. `connection` is the connection that the peer has opened. Never
     /// returns.
-    pub(super) async fn tell(&self, peer: &Member, connection: &Connection) -> Infallible {
+    pub(super) async fn tell(&self, connection: &Connection) -> Infallible {
         let mut own = self.own.subscribe();
         loop {
             let platform = own.borrow_and_update().clone();
-            if peer.versions.max >= Version::V4 && platform != Platform::default() {
+            if platform != Platform::default() {
                 connection.send(&platform);
             }
             own.changed().await.expect("this has a sender");

@@ -83,10 +83,6 @@ impl ReplicaHandle {
         self.replica.borrow().interfaces()
     }
 
-    pub(crate) fn predates_history(&self) -> bool {
-        self.replica.borrow().predates_history()
-    }
-
     /// Returns the position that follows the records of all applied entries.
     pub(crate) fn history_end(&self) -> Position {
         let replica = self.replica.borrow();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use concoord_protocol::address::Address;
 use concoord_protocol::history::Position;
-use concoord_protocol::history_query::{Page, Query, is_no_history, of_old_release};
+use concoord_protocol::history_query::{Page, Query, is_no_history};
 
 use crate::{Bootstrap, Client, Error, Options};
 
@@ -43,7 +43,7 @@ impl OtherReplicas {
     pub fn may_help(query: &Query, read: &Result<Page, Error>) -> bool {
         let page = match read {
             Ok(page) => page,
-            Err(Error::Raised(it)) => return is_no_history(it) && *it != of_old_release(),
+            Err(Error::Raised(it)) => return is_no_history(it),
             Err(_) => return false,
         };
         let reaches_start = match query.after {

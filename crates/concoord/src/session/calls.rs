@@ -20,7 +20,7 @@
 //! Each call carries the number `acked`: all replies to earlier calls have arrived. Parked calls
 //! count neither for `acked` nor for the window of open calls ([`SESSION_CALLS_MAX`]), since they
 //! would block both. The replies to parked calls are acknowledged one by one, in `received` of a
-//! later call. From version 3 on, many more calls may overtake a slow call that is not parked.
+//! later call. Many more calls may overtake a slow call that is not parked.
 //!
 //! # Callers that stop waiting
 //!
@@ -45,13 +45,11 @@ use concoord_protocol::limits::{
 };
 use concoord_protocol::message::{Request, write_frame};
 use concoord_protocol::operation::Operation;
-use concoord_protocol::version::Version;
 use concoord_protocol::view::ClusterId;
 
 use super::Ticket;
 use super::creation::Creation;
 use super::release_on_cancel::{ReleasableCall, ReleaseOnCancel, ReleaseWhen};
-use crate::request::lacks_transactions;
 
 /// Beyond this number of bytes of open arguments, further calls wait. It is half of what a replica
 /// accepts from one connection before it closes it, so one more call always fits.
@@ -90,7 +88,7 @@ pub struct NewCall {
     /// Record in the ledger what the call acquires or releases.
     pub updates_ledger: bool,
     /// Never let the call overtake an earlier ordered call of the session, and log the call even if
-    /// it only reads. Cluster versions before 5 only log it.
+    /// it only reads.
     pub is_ordered: bool,
     /// The name of the method.
     pub method: String,
@@ -105,8 +103,6 @@ pub(super) struct Calls {
     pub(super) declarations: &'static Declarations,
     /// The cluster that the client is connected to.
     cluster: Option<ClusterId>,
-    /// The protocol version of the last connection.
-    pub(super) version: Version,
     /// The sequence number of the last call.
     sequence: u64,
     /// The sequence number of the last [ordered](NewCall::is_ordered) call; 0 if there is none.
@@ -260,7 +256,7 @@ impl Calls {
             {
                 write_frame(&Request::Cancel(call.id()), to);
             } else {
-                sent.write(now, acked, self.version, to);
+                sent.write(now, acked, to);
             }
         }
     }
@@ -374,7 +370,7 @@ impl Calls {
             // call.
             write_frame(&Request::Cancel(CallId { session: id, sequence: number }), to);
         } else {
-            sent.write(now, acked, self.version, to);
+            sent.write(now, acked, to);
         }
         Some(number)
     }
@@ -475,10 +471,9 @@ impl Calls {
             arguments: new_call.arguments,
             idempotency_key: new_call.idempotency_key,
         };
-        // In the log of version 1, a list would also have the objects that are only watched.
-        // In any log, a description would lack the timers.
-        let differs = matches!(operation, Some(Operation::ListObjects | Operation::Describe));
-        if !differs && !operation.is_some_and(Operation::must_bypass_log) {
+        // A list is too large to be worth logging, and a logged description would lack the timers.
+        let avoids_log = matches!(operation, Some(Operation::ListObjects | Operation::Describe));
+        if !avoids_log && !operation.is_some_and(Operation::must_bypass_log) {
             self.fill_received(&mut call, new_call.is_ordered);
         }
         let sent = SentCall {
@@ -571,7 +566,7 @@ impl Calls {
             if sent.cancelled {
                 self.to_resend.push_back(*number);
             } else {
-                sent.write(now, acked, self.version, to);
+                sent.write(now, acked, to);
             }
         }
         for sent in self.parked.values_mut() {
@@ -630,11 +625,10 @@ impl Calls {
     ///
     /// The token may have lost a right since the first copy of a call was sent. So if a repeated
     /// copy is denied, the session cancels the call. The reply to that tells whether it has run.
-    /// The session also cancels a repeated transaction at a replica that has not seen version 2 begin.
     pub(super) fn check_denial(&mut self, number: u64, outcome: Outcome) -> Option<Outcome> {
         let Outcome::Refused(refusal) = &outcome else { return Some(outcome) };
         let sent = self.sent.get_mut(&number).or_else(|| self.parked.get_mut(&number));
-        let is_denial = matches!(refusal, Refusal::Denied(_)) || lacks_transactions(refusal);
+        let is_denial = matches!(refusal, Refusal::Denied(_));
         match (refusal, sent) {
             (_, Some(sent)) if is_denial && sent.repeated => {
                 sent.denial = Some(refusal.clone());
@@ -764,17 +758,12 @@ impl SentCall {
         if let Request::Call(call) = &self.request { call.arguments.len() } else { 0 }
     }
 
-    fn write(&mut self, now: Duration, acked: u64, version: Version, to: &mut BytesMut) {
+    fn write(&mut self, now: Duration, acked: u64, to: &mut BytesMut) {
         if !self.repeated {
             self.first_sent_at = now;
         }
         if let Request::Call(call) = &mut self.request {
             call.acked = acked;
-            if version < Version::V4
-                && let Some(plain) = call.before_version_4()
-            {
-                return write_frame(&Request::Call(plain), to);
-            }
         }
         write_frame(&self.request, to);
     }

@@ -7,6 +7,7 @@ use concoord_protocol::call::CallId;
 use concoord_protocol::limits::DEADLINE_NOTICE;
 use concoord_protocol::message::{Request, write_frame};
 
+use super::link::Link;
 use super::{Session, Ticket};
 
 /// A call is slow after this time, or after half of its timeout.
@@ -61,7 +62,7 @@ impl Session {
     }
 
     fn send_time_left(&mut self, ticket: Ticket, left: Duration) {
-        if self.has_version_3()
+        if matches!(self.link, Link::Up(_))
             && let Some((session, sequence)) = self.id.zip(self.calls.refusable(ticket))
         {
             write_frame(&Request::Deadline(CallId { session, sequence }, left), &mut self.output);

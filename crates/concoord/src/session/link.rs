@@ -14,7 +14,7 @@ use concoord_protocol::limits::{FRAME_BYTES_MAX, HELLO_BYTES_MAX, KEEP_ALIVE};
 use concoord_protocol::message::{
     ClientHello, Hello, PREAMBLE, Request, read_message, take_frame, write_frame,
 };
-use concoord_protocol::version::{Version, Versions};
+use concoord_protocol::version::Versions;
 
 use super::{Query, Session};
 use crate::error::why_unconnected;
@@ -81,7 +81,6 @@ pub(super) struct Connection {
     pub(super) replica: Address,
     /// The leader that the replica reported, if that is another replica.
     pub(super) leader: Option<Address>,
-    pub(super) version: Version,
     /// Whether the session has asked for the window since its last keep-alive.
     has_asked_window: bool,
     /// When the replica accepted the client.
@@ -90,8 +89,6 @@ pub(super) struct Connection {
     opening_since: Option<Duration>,
     /// When each keep-alive without an answer was sent, the oldest first.
     keep_alives: VecDeque<Duration>,
-    /// Whether some of them may never be answered. A replica of release 2.2 drops them while it is not ready.
-    may_lack_answers: bool,
     /// The session that they are for.
     kept_alive: Option<SessionId>,
     /// Whether new calls wait until the cluster has answered for the session.
@@ -116,18 +113,15 @@ impl Connection {
         address: Address,
         replica: Address,
         leader: Option<Address>,
-        version: Version,
     ) -> Self {
         Self {
             address,
             replica,
             leader,
-            version,
             has_asked_window: false,
             connected_at: now,
             opening_since: None,
             keep_alives: VecDeque::new(),
-            may_lack_answers: false,
             kept_alive: None,
             is_confirming: false,
             probed_at: None,
@@ -155,14 +149,9 @@ impl Connection {
         self.opening_since.take()
     }
 
-    /// A keep-alive was answered. Returns the earliest time at which it can have been sent.
+    /// A keep-alive was answered. Returns when it was sent.
     pub(super) fn take_keep_alive(&mut self) -> Option<Duration> {
-        let sent_at = self.keep_alives.pop_front();
-        // Otherwise each later answer would get too early a time, and the session would seem lost.
-        if std::mem::take(&mut self.may_lack_answers) {
-            self.keep_alives.clear();
-        }
-        sent_at
+        self.keep_alives.pop_front()
     }
 
     /// Returns when the first keep-alive of a session was sent that has no answer.
@@ -214,10 +203,6 @@ impl Session {
     /// Whether there is a connection, with or without a welcome from the replica.
     pub(crate) const fn is_connected(&self) -> bool {
         matches!(self.link, Link::Handshake { .. } | Link::Up(_))
-    }
-
-    pub(super) fn has_version_3(&self) -> bool {
-        matches!(&self.link, Link::Up(connection) if connection.version >= Version::V3)
     }
 
     /// Whether the replica owes an answer.
@@ -311,7 +296,6 @@ impl Session {
     /// The replica reports that calls wait, and why.
     pub(super) fn replica_waits(&mut self, now: Duration, why: String) {
         let Link::Up(connection) = &mut self.link else { return };
-        connection.may_lack_answers = connection.version < Version::V4;
         if connection.stuck_since.is_none() {
             connection.stuck_since = Some(now);
             // Ask the replica once more before the session leaves it.
@@ -510,7 +494,6 @@ impl Session {
             }
         }
         if self.calls.need_wider_window(&self.default_class)
-            && self.has_version_3()
             && let Link::Up(connection) = &mut self.link
             && !std::mem::replace(&mut connection.has_asked_window, true)
         {

@@ -12,9 +12,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use concoord_protocol::call::{Outcome, Refusal};
-use concoord_protocol::events::EventFilter;
 use concoord_protocol::message::{EventPoll, Request, write_frame};
-use concoord_protocol::version::Version;
 
 use super::link::Link;
 use super::{NewCall, Reply, Session, Ticket};
@@ -27,8 +25,6 @@ pub(super) struct Polls {
     ends: BTreeSet<(Duration, Ticket)>,
     /// When the replica last worked for this client, or was probed. Polls may wait behind other answers.
     progressed_at: Duration,
-    /// The protocol version of the connection.
-    version: Version,
 }
 
 impl Polls {
@@ -71,28 +67,15 @@ impl Session {
         };
         let end = now + poll.wait();
         if matches!(self.link, Link::Up(_)) {
-            if let Some(error) = refusal(&poll, self.polls.version) {
-                return self.done.push_back((ticket, Err(error)));
-            }
             write(ticket, &poll, poll.wait(), &mut self.output);
         }
         self.polls.open.insert(ticket, (poll, end));
         self.polls.ends.insert((end, ticket));
     }
 
-    /// A replica with this protocol version has accepted the client.
-    pub(super) fn resend_polls(&mut self, now: Duration, version: Version) {
-        self.polls.version = version;
+    /// A replica has accepted the client.
+    pub(super) fn resend_polls(&mut self, now: Duration) {
         self.polls.progressed(now);
-        let refused = self
-            .polls
-            .open
-            .iter()
-            .filter_map(|(ticket, (poll, _))| Some((*ticket, refusal(poll, version)?)));
-        for (ticket, error) in refused.collect::<Vec<_>>() {
-            self.polls.remove(ticket);
-            self.done.push_back((ticket, Err(error)));
-        }
         for (ticket, (poll, end)) in &self.polls.open {
             write(*ticket, poll, end.saturating_sub(now), &mut self.output);
         }
@@ -119,9 +102,7 @@ impl Session {
             self.confirmed(now, None);
         }
         if self.polls.remove(ticket) {
-            let is_too_old = matches!(outcome, Outcome::Refused(Refusal::NoSuchMethod { .. }));
-            let reply = Reply::Outcome(outcome, None);
-            self.done.push_back((ticket, if is_too_old { Err(lacks_events()) } else { Ok(reply) }));
+            self.done.push_back((ticket, Ok(Reply::Outcome(outcome, None))));
         }
     }
 }
@@ -129,22 +110,4 @@ impl Session {
 fn write(ticket: Ticket, poll: &EventPoll, wait: Duration, to: &mut BytesMut) {
     let wait_ms = wait.as_millis().try_into().unwrap_or(u64::MAX);
     write_frame(&Request::Events(ticket.0, EventPoll { wait_ms, ..poll.clone() }), to);
-}
-
-/// An older replica would close the connection at a poll that it does not know.
-fn refusal(poll: &EventPoll, version: Version) -> Option<Error> {
-    if poll.filter == EventFilter::Class && version < Version::V3 {
-        return Some(Error::Refused(
-            "the events of a class need ConCoord 2.2 or later on all replicas".into(),
-        ));
-    }
-    (version < Version::V2).then(lacks_events)
-}
-
-fn lacks_events() -> Error {
-    Error::Refused(
-        "events need ConCoord 2.1 or later on all replicas, and cluster version 2: see `concoord \
-         status`"
-            .into(),
-    )
 }

@@ -305,15 +305,17 @@ class Classes(dict[str, HostedClass]):
         sources: dict[str, bytes] | None,
         asked: Renames | None = None,
         installed: Installed | None = None,
+        *,
+        is_renewing: bool = False,
     ) -> tuple[Any, tuple[list[Any], dict[str, str], dict[str, bytes]]]:
         """Import the classes from `sources` or from this host, and add those that they need.
 
         Return an object of the first one, with its mappings. Also return their interfaces, the
         fingerprint of the code, and its source files. `installed` is the code that the files of
-        this host are to replace.
+        this host are to replace. `ready_made_files.py` explains `is_renewing`.
         """
         add_current_folder()
-        importer = self._importer = Importer(names, sources)
+        importer = self._importer = Importer(names, sources, is_renewing=is_renewing)
         sys.meta_path.insert(0, importer)
         before, lazy = frozenset(sys.modules), LazyImports()
         determinism.begin(0, 0)

@@ -24,6 +24,7 @@ from types import CodeType
 from typing import TYPE_CHECKING, Any
 
 from concoord._concoord import SOURCE_BYTES_MAX
+from concoord._host.code import ready_made_files
 from concoord._host.code.fingerprint import Packages, is_standard
 from concoord._host.code.load import LoadError
 
@@ -36,10 +37,18 @@ INSTALL_FOLDERS = ("site-packages", "dist-packages")
 class Importer:
     """A finder for `sys.meta_path` that imports modules from `sources`."""
 
-    def __init__(self, classes: Iterable[str], sources: dict[str, bytes] | None) -> None:
-        """Import from `sources`, keyed by relative path. With `None`, collect this host's files."""
+    def __init__(
+        self, classes: Iterable[str], sources: dict[str, bytes] | None, *, is_renewing: bool = False
+    ) -> None:
+        """Import from `sources`, keyed by relative path. With `None`, collect this host's files.
+
+        With `is_renewing`, take the files of the ready-made classes from this host in any case.
+        """
         self.sources = sources or {}
         self._is_collecting = sources is None
+        self._is_renewing = is_renewing
+        if is_renewing:
+            self.sources |= ready_made_files.changed_in(self.sources)
         self._packages = Packages()
         self._fallback: dict[str, bytes] = {}
         self._borrowed: dict[str, dict[str, bytes]] = {}
@@ -114,7 +123,7 @@ class Importer:
         while self._is_collecting and (files := self.sources.keys() - scanned):
             scanned |= files
             # The ready-made classes import only ConCoord and the standard library.
-            for file in (it for it in files if not it.startswith("concoord/object/")):
+            for file in (it for it in files if not it.startswith(ready_made_files.FOLDER)):
                 for name in _imports(file, self.sources[file]):
                     self._collect_without_import(name)
                     for module in itertools.accumulate(name.split("."), "{}.{}".format):
@@ -136,7 +145,7 @@ class Importer:
         """
         on_host = self._find_on_host(name, path)
         _, file = _files_of(name)
-        if self._is_collecting and on_host and on_host.origin:
+        if (self._is_collecting or self._is_renewing) and on_host and on_host.origin:
             self.sources[file] = Path(on_host.origin).read_bytes()
         return self._spec(name, file, on_host) if file in self.sources else None
 

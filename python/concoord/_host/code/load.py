@@ -7,7 +7,6 @@ not installed. So in such a folder, the files of other users are ignored.
 
 from __future__ import annotations
 
-import contextlib
 import importlib.util
 import os
 import stat
@@ -185,15 +184,4 @@ def _not_found(missing: str, name: str) -> str:
 
 
 def _failed(module_name: str, error: BaseException) -> str:
-    # An error means that the module is in a package that has failed, or has no file.
-    with contextlib.suppress(KeyError, AttributeError, OSError):
-        package = module_name.rpartition(".")[0]
-        folders = sys.modules[package].__path__ if package else None
-        spec = machinery.PathFinder.find_spec(module_name, folders)
-        if spec and spec.origin and _is_utf16(Path(spec.origin).read_bytes()):
-            return f"{spec.origin} is in UTF-16, which Python can't read: save it as UTF-8"
     return f"module '{module_name}' can't be imported:\n{tracebacks.user_text(error)}"
-
-
-def _is_utf16(source: bytes) -> bool:
-    return source[:2] in (b"\xff\xfe", b"\xfe\xff") or b"\0" in source[:2]

@@ -43,11 +43,13 @@ class Direction(enum.Enum):
     FORCED_ROLLBACK = 2
     DROPPING_VALUES = 3
     """Forward, but fields that the new code lacks are dropped, as in a forced rollback."""
+    RENEWAL = 4
+    """Forward, but only the ready-made classes change."""
 
     @property
     def runs_migrations(self) -> bool:
         """Whether objects run their migrations and get new attributes."""
-        return self in {Direction.FORWARD, Direction.DROPPING_VALUES}
+        return self not in {Direction.ROLLBACK, Direction.FORCED_ROLLBACK}
 
 
 @functools.cache

@@ -24,6 +24,7 @@ from concoord._host.migration.checks import (
 )
 from concoord._host.migration.edits import Earlier, Edit
 from concoord._host.migration.procedure import open_pipe
+from concoord._host.migration.rollback import Direction
 from concoord._host.runtime.determinism import Apart
 from concoord._host.runtime.scope import Separate
 from concoord._host.state import layouts, sentinels
@@ -33,7 +34,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from concoord._host.code.classes import Classes, HostedClass
-    from concoord._host.migration.rollback import Direction
 
 Fact = tuple[str, object]
 UNKNOWN = "unknown"
@@ -44,8 +44,10 @@ def describe(
 ) -> bytes:
     """Return the facts of the old code, and the reason if it knows that a migration is needed."""
     lines, reason = listed.decode().removesuffix("\n").split("\n"), None
+    if _is_renewal_of_other_class(classes[name], direction):
+        lines = [line for line in lines if line.startswith("type concoord.object.")]
     moved = tuple(f"type {layouts.name_of(classes[it].cls)}." for it in renamed)
-    facts = _facts(classes, name, lines)
+    facts = _facts(classes, name, lines, direction)
     if missing := [subject for subject, value in facts if value == repr(UNKNOWN)]:
         reason = f"{min(missing)} can't be found"
     elif UNKNOWN in lines and renamed:
@@ -61,15 +63,26 @@ def compare(classes: Classes, pipe: int) -> None:
     """Read what `describe` has returned. Raise `MigrationError` with a reason to migrate."""
     with open_pipe(pipe) as file:
         name, lines, direction, reason, old, earlier = pickle.load(file)  # noqa: S301 - a worker of this replica wrote this pickle
-    if reasons := Edit(earlier, classes[name], direction).reasons():
+    is_edited = not _is_renewal_of_other_class(classes[name], direction)
+    if is_edited and (reasons := Edit(earlier, classes[name], direction).reasons()):
         raise MigrationError(", and ".join(reasons))
-    if lost := old - _facts(classes, name, lines):
+    if lost := old - _facts(classes, name, lines, direction):
         raise MigrationError(f"{min(subject for subject, _ in lost)} has changed")
     if reason:
         raise MigrationError(reason)
 
 
-def _facts(classes: Classes, name: str, lines: list[str]) -> set[tuple[str, str]]:
+def _is_renewal_of_other_class(hosted: HostedClass, direction: Direction) -> bool:
+    """Return whether the upgrade changes only ready-made classes, and this class has no such base.
+
+    Its objects then stay as they are, unless they hold values of a changed ready-made class.
+    """
+    return direction is Direction.RENEWAL and not any(map(is_ready_made, hosted.cls.__mro__))
+
+
+def _facts(
+    classes: Classes, name: str, lines: list[str], direction: Direction
+) -> set[tuple[str, str]]:
     hosted = classes[name]
     indexed = {
         part
@@ -78,7 +91,7 @@ def _facts(classes: Classes, name: str, lines: list[str]) -> set[tuple[str, str]
         for part in path.split(".")
     }
     with Apart(), Separate():
-        facts = [*_of_hosted(hosted)]
+        facts = [] if _is_renewal_of_other_class(hosted, direction) else [*_of_hosted(hosted)]
         for kind, _, rest in (line.partition(" ") for line in lines):
             if kind == "type":
                 facts += _of_type(rest, indexed)

@@ -1,77 +1,78 @@
-//! What a replica does about peers of an older release, while the cluster version is below 4.
+//! What a replica does about peers of release 2.x, with which it has no protocol version in common.
 //!
-//! Such a peer would take calls at the old version, with protocols that this release lacks. So the two must not
-//! replicate together:
+//! Each side refuses the hello of the other. So neither stores an entry of the other, and they elect no
+//! leader together.
 //!
-//! - This replica accepts no connection from the peer. It therefore stores no entry of the peer, and elects
-//!   no leader with it.
-//! - This replica stops, and tells its operator to finish the move to 2.3. Its log has nothing new, so the old
-//!   release can continue with the data folder.
+//! A replica that meets such a member also stops, as long as its data folder still has an old cluster
+//! version. The old release can then continue with that folder. If the replica only waited, a rolling
+//! upgrade would go on to the next host, and two new replicas would raise the version by surprise.
 //!
-//! The replica goes on if the version is raised already, and only this replica has yet to apply that entry.
-//! It also goes on if its own log has an entry that raises the version beyond the release of the peer: the
-//! old release could not continue with that log.
+//! The replica goes on if the old release could not continue anyway: if a peer has shown that the version is
+//! raised, or if its own log has the entry that raises the version.
 
+use concoord_protocol::address::Address;
 use concoord_protocol::message::{PeerHello, Welcome};
+use concoord_protocol::version::STEPS_FROM_2_X;
 use concoord_protocol::view::Member;
 
 use crate::error::FatalError;
-use crate::replica::base::{Facts, OLDEST_LIVE_VERSION, Phase};
+use crate::replica::base::{Facts, Phase};
 
 #[derive(Default)]
 pub(crate) struct OlderPeers {
-    /// Whether a peer has shown that the version of this cluster is 4 or higher.
+    /// Whether a peer has shown that the version of this cluster is raised.
     is_version_raised: bool,
 }
 
 impl OlderPeers {
-    /// Whether this member must not accept that peer now. A hello does not name the cluster version, so a
-    /// peer of release 2.3 waits until a welcome has named the version.
-    pub(crate) fn must_reject(&self, peer: &Member, facts: Facts<'_>) -> bool {
-        let is_at_live_version = self.is_version_raised && peer.versions.max >= OLDEST_LIVE_VERSION;
-        facts.phase.has_joined()
-            && facts.awaits_version_raise()
-            && is_older(peer, facts)
-            && !is_at_live_version
-    }
-
-    /// Returns the reason to stop, if the hello of a peer that was rejected proves an old cluster version.
+    /// Returns the reason to stop, if there is one, after the hello of a peer that [is too old](is_too_old).
     pub(crate) fn check_hello(&self, hello: &PeerHello, facts: Facts<'_>) -> Option<FatalError> {
-        let is_old = hello.view_id.is_some() && hello.member.versions.max < OLDEST_LIVE_VERSION;
-        if is_old { self.reason_to_stop(&hello.member, facts) } else { None }
+        let is_member = hello.view_id.is_some() && facts.view().member(hello.member.id).is_some();
+        let must_stop = is_member && self.can_go_back(facts);
+        must_stop.then(|| FatalError::OlderPeer(hello.member.address.clone()))
     }
 
-    /// Learns the cluster version from the welcome of a peer. Returns the reason to stop, if there is one.
-    pub(crate) fn check_welcome(
-        &mut self,
-        welcome: &Welcome,
-        facts: Facts<'_>,
-    ) -> Option<FatalError> {
-        let Welcome::Peer { member, view: Some(view), .. } = welcome else { return None };
-        if facts.joined_view().is_some_and(|own| own.cluster != view.cluster) {
-            return None;
+    /// Returns the reason to stop, if there is one, after a welcome that [is too old](is_welcome_too_old).
+    pub(crate) fn check_welcome(&self, from: &Address, facts: Facts<'_>) -> Option<FatalError> {
+        let lacks_cluster = facts.phase == Phase::Joining && !self.is_version_raised;
+        let must_stop = lacks_cluster || self.can_go_back(facts);
+        must_stop.then(|| FatalError::OlderPeer(from.clone()))
+    }
+
+    /// Learns the cluster version from the welcome of a peer.
+    pub(crate) fn learn_version(&mut self, welcome: &Welcome, facts: Facts<'_>) {
+        if let Welcome::Peer { view: Some(view), .. } = welcome
+            && facts.joined_view().is_none_or(|own| own.cluster == view.cluster)
+        {
+            self.is_version_raised |= view.version >= facts.config.member.versions.min;
         }
-        self.is_version_raised |= view.version >= OLDEST_LIVE_VERSION;
-        self.reason_to_stop(member, facts)
     }
 
-    fn reason_to_stop(&self, peer: &Member, facts: Facts<'_>) -> Option<FatalError> {
-        let is_fellow_member =
-            facts.awaits_version_raise() && facts.view().member(peer.id).is_some();
-        let needs_peer = is_fellow_member || facts.phase == Phase::Joining;
-        let must_stop = needs_peer
-            && is_older(peer, facts)
+    /// Whether the old release can still continue with the data folder of this member.
+    fn can_go_back(&self, facts: Facts<'_>) -> bool {
+        let lowest = facts.config.member.versions.min;
+        let is_being_raised = facts.consensus.pending_version().is_some_and(|it| it >= lowest);
+        facts.joined_view().is_some_and(|view| view.version < lowest)
+            && !is_being_raised
             && !self.is_version_raised
-            && !is_being_raised(peer, facts);
-        if must_stop { Some(FatalError::OlderPeer(peer.address.clone())) } else { None }
     }
 }
 
-/// Whether this replica's log has an entry, not yet applied, that raises the version beyond the peer's release.
-pub(crate) fn is_being_raised(peer: &Member, facts: Facts<'_>) -> bool {
-    facts.consensus.pending_version().is_some_and(|pending| pending > peer.versions.max)
+/// Whether all versions of a peer are below those of this replica.
+pub(crate) fn is_too_old(peer: &Member, facts: Facts<'_>) -> bool {
+    peer.versions.max < facts.config.member.versions.min
 }
 
-fn is_older(peer: &Member, facts: Facts<'_>) -> bool {
-    peer.versions.max < facts.config.member.versions.max
+/// Whether a welcome comes from a peer that [is too old](is_too_old). Such a peer names its cluster version
+/// if it is a member, and accepts this replica only while it has no cluster itself.
+pub(crate) fn is_welcome_too_old(welcome: &Welcome, facts: Facts<'_>) -> bool {
+    if let Welcome::Unsupported(version) = welcome {
+        return *version < facts.config.member.versions.min;
+    }
+    matches!(welcome, Welcome::Peer { member, .. } if is_too_old(member, facts))
+}
+
+/// Returns the message for the operators of both replicas.
+pub(crate) fn refusal(peer: &Address) -> String {
+    format!("{peer} runs release 2.x of ConCoord, and is refused. {STEPS_FROM_2_X}")
 }

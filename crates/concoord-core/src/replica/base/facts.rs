@@ -3,17 +3,15 @@
 use std::time::Duration;
 
 use concoord_protocol::address::Address;
+use concoord_protocol::code::Direction;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, ReplicaId, View};
 
-use super::{Clock, Environment, HealthReports, Liveness, Phase};
+use super::{Clock, Environment, HealthReports, Liveness, Phase, Renewal};
 use crate::machine::Machine;
 use crate::raft::Consensus;
 use crate::replica::events::Config;
 use crate::replica::readiness::MissingVoters;
-
-/// The oldest cluster version at which this release takes calls. Logs of older versions are only replayed.
-pub(crate) const OLDEST_LIVE_VERSION: Version = Version::V4;
 
 /// Read access to the parts of the base.
 #[derive(Clone, Copy)]
@@ -26,6 +24,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) liveness: &'a Liveness,
     pub(crate) health_reports: &'a HealthReports,
     pub(crate) environment: &'a Environment,
+    pub(super) renewal: &'a Renewal,
 }
 
 impl<'a> Facts<'a> {
@@ -70,15 +69,41 @@ impl<'a> Facts<'a> {
         members.filter(move |member| !member.witness && member.id != me).map(|member| member.id)
     }
 
-    /// Whether the cluster version is too old for calls: see `docs/decisions/0061-versions.md`. A replica that
-    /// supports no newer version has nothing to wait for. Only the simulation has those, to write old logs.
-    ///
-    /// A folder takes calls only at the latest version. Below version 5, its copies would draw the same
-    /// random numbers.
+    /// Returns the lowest cluster version at which this replica takes calls. A folder has no other replica
+    /// to wait for, so it takes calls only at the latest version.
+    pub(crate) const fn lowest_live_version(&self) -> Version {
+        let versions = self.config.member.versions;
+        if self.serves_folder() { versions.max } else { versions.min }
+    }
+
+    /// Whether the cluster version is too old for calls: see `docs/decisions/0061-versions.md`.
     pub(crate) fn awaits_version_raise(&self) -> bool {
-        let version = self.view().version;
-        version < self.config.member.versions.max
-            && (version < OLDEST_LIVE_VERSION || self.serves_folder())
+        self.view().version < self.lowest_live_version()
+    }
+
+    /// Whether reads must wait, because they might run under the rules or with the classes of an old release.
+    pub(crate) fn delays_reads(&self) -> bool {
+        self.awaits_version_raise() || self.awaits_renewal()
+    }
+
+    /// Whether this leader holds back hosted calls and all reads, until it has begun the
+    /// [renewal](super::renewal) of the ready-made classes or has found that they need none.
+    pub(crate) fn awaits_renewal(&self) -> bool {
+        self.renewal.is_awaited() && self.is_serving_leader() && self.can_renew()
+    }
+
+    /// Whether a renewal of the ready-made classes is awaited or pending.
+    pub(crate) fn is_renewing(&self) -> bool {
+        let pending = self.machine.pending_upgrade();
+        self.awaits_renewal()
+            || pending.is_some_and(|it| it.options.direction == Direction::Renewal)
+    }
+
+    /// Whether a renewal may begin. Members of an earlier release could not run the renewed classes.
+    pub(super) fn can_renew(&self) -> bool {
+        self.view().version == self.config.member.versions.max
+            && self.machine.pending_upgrade().is_none()
+            && !self.awaits_upgrade()
     }
 
     /// Whether this replica serves a folder of `concoord.open`, and is its only member.

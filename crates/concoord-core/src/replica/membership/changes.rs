@@ -183,7 +183,7 @@ impl Changes {
         // Only replicas of this release have elected this leader, and the entry needs a majority of them. A
         // member that is away must return with this release.
         if facts.awaits_version_raise() {
-            return Some(Change::RaiseVersion(facts.config.member.versions.max));
+            return Some(Change::RaiseVersion(facts.lowest_live_version()));
         }
         self.removal(problems, silent, facts)
             .or_else(|| self.promotion(facts))

@@ -15,7 +15,7 @@
 //!    clients. This *creator* is its only voter. For the first five seconds, all founders must be
 //!    empty. After that, a majority of the list is enough. A listed replica prevents the creation
 //!    if it knows of a cluster, or has another key and so can't tell. The cluster gets the highest
-//!    version that all founders have announced, or version 4 if a founder is missing or too old.
+//!    version that all founders have announced, or the creator's lowest one if a founder is missing.
 //! 3. The other founders join it as learners.
 //! 4. Once a majority of the list, including the creator, has stored the cluster's state, the
 //!    creator promotes a learner. This entry *establishes* the cluster.

@@ -15,6 +15,7 @@
 //! it ([`follows_greeting`]).
 
 use concoord_protocol::message::{PeerHello, Purpose, Welcome};
+use concoord_protocol::version::Versions;
 use concoord_protocol::view::{ClusterId, ReplicaId, View, ViewId};
 use tracing::Level;
 
@@ -59,7 +60,7 @@ pub(super) fn check_hello(
     }
     if let Some(view) = facts.joined_view()
         && hello.view_id.is_none_or(|theirs| theirs.cluster == view.cluster)
-        && hello.member.versions.check(view.version).is_err()
+        && !can_work_with(hello.member.versions, facts)
     {
         return Welcome::Unsupported(view.version);
     }
@@ -103,6 +104,12 @@ pub(super) fn check_hello(
             Welcome::Refused(format!("this is cluster {own}, not {other}, {why}: {TWO_CLUSTERS}"))
         }
     }
+}
+
+/// Whether this member can replicate with a peer that has these versions.
+fn can_work_with(peer: Versions, facts: Facts<'_>) -> bool {
+    // Replicas that replay an old log talk in the version to which they will raise it.
+    peer.contains(facts.view().version.max(facts.config.member.versions.min))
 }
 
 /// Returns the answer if the rules of [`founding`](super::founding) prevent the connection.

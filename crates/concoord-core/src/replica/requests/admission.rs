@@ -10,6 +10,7 @@ use concoord_protocol::limits::{
 use concoord_protocol::message::{Answer, ClientHello, Welcome};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::transaction;
+use concoord_protocol::version::STEPS_FROM_2_X;
 
 use super::Requests;
 use crate::machine::Machine;
@@ -23,16 +24,19 @@ impl Requests {
         facts: Facts<'_>,
         not_ready: Option<NotReady>,
     ) -> Welcome {
-        let Some(view) = facts.joined_view().filter(|view| !view.is_provisional()) else {
-            return Welcome::NotYet(text(not_ready));
-        };
         let versions = facts.config.member.versions;
+        if hello.versions.max < versions.min {
+            return Welcome::Refused(format!("this client has release 2.x. {STEPS_FROM_2_X}"));
+        }
         let Some(version) = versions.negotiate(hello.versions) else {
             return Welcome::Refused(format!(
                 "it supports protocol version {versions}, and the client {}: install the same \
                  release of ConCoord on both sides",
                 hello.versions
             ));
+        };
+        let Some(view) = facts.joined_view().filter(|view| !view.is_provisional()) else {
+            return Welcome::NotYet(text(not_ready));
         };
         let is_resumed = hello.session.is_some_and(|(cluster, _)| cluster == view.cluster);
         // A session may use other classes, too. So it continues if the first one was removed. A

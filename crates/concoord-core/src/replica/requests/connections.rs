@@ -7,7 +7,6 @@ use concoord_protocol::limits::{
     CLIENT_CALL_BYTES_MAX, CLIENT_READERS_MAX, CONNECTION_BYTES_MAX, CONNECTION_CALLS_MAX,
     CONNECTION_SESSIONS_MAX, METHOD_BYTES_MAX, SESSION_CALLS_MAX, SESSION_PARKED_MAX,
 };
-use concoord_protocol::version::Version;
 
 use super::replies::{Replies, ReplyBudget, Window};
 
@@ -40,11 +39,10 @@ struct ClientConnection {
     sessions: usize,
     window: Window,
     reads_at_followers: bool,
-    /// Whether the client knows [`Answer::Busy`](concoord_protocol::message::Answer::Busy).
-    takes_busy: bool,
     /// Why it gets no common values, if so.
     lack: Option<Lack>,
-    /// The calls that have got that answer, and have not come again. Later ones must not overtake them.
+    /// The calls that have got [`Answer::Busy`](concoord_protocol::message::Answer::Busy), and have not come
+    /// again. Later ones must not overtake them.
     busy: BTreeSet<u64>,
 }
 
@@ -97,10 +95,6 @@ impl Connections {
         Some(Replies { id, window: &mut self.open.get_mut(&id)?.window, budget: &mut self.budget })
     }
 
-    pub(super) fn set_version(&mut self, id: ConnectionId, version: Version) {
-        self.open.entry(id).or_default().takes_busy = version >= Version::V3;
-    }
-
     pub(super) fn set_lack(&mut self, id: ConnectionId, lack: Lack) {
         self.open.entry(id).or_default().lack = Some(lack);
     }
@@ -125,9 +119,6 @@ impl Connections {
         lacks_room: impl FnOnce(&str) -> bool,
     ) -> bool {
         let Some(connection) = self.open.get_mut(&id) else { return false };
-        if !connection.takes_busy {
-            return false;
-        }
         if !connection.busy.is_empty() {
             // The client does not send a call again that it has acknowledged.
             connection.busy.retain(|number| *number >= acked && *number != sequence);
@@ -232,7 +223,7 @@ mod tests {
     fn no_write_overtakes_one_that_was_answered_with_busy() {
         let mut connections = Connections::default();
         let id = ConnectionId(1);
-        connections.set_version(id, Version::V3);
+        connections.add(id, Origin::default());
         let mut is_busy = |sequence, acked, is_full| {
             connections.check_busy(id, &Call { sequence, acked, ..Call::default() }, |_| is_full)
         };

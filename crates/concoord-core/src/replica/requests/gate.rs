@@ -10,7 +10,7 @@
 //! 1. The leader logs hosted calls up to a [budget](BUDGET) of unfinished work. The others wait in a
 //!    [`FairQueue`]. So do the calls of a follower that has forwarded many bytes. Calls also wait for
 //!    the [workers of the majority](MajorityPace), and while an upgrade has deferred many.
-//! 2. A client whose call nears its timeout sends the deadline. Clients before version 3 only wait.
+//! 2. A client whose call nears its timeout sends the deadline.
 //! 3. A call that would end after its deadline is replaced by [`Command::Refuse`].
 //!
 //! # Invariants

@@ -58,6 +58,7 @@ impl RequestKey {
             | Command::Retry(_)
             | Command::Salt(_)
             | Command::EndReaders
+            | Command::Renew { .. }
             | Command::DropOldEvents => None,
         }
     }

@@ -6,7 +6,6 @@ use concoord_core::format::durable::{Record, RecordKind};
 use concoord_core::replica::{Action, Replica, WorkerAction};
 use concoord_protocol::call::Outcome;
 use concoord_protocol::message::Answer;
-use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, RemovalReason, ReplicaId, Role, View};
 use concoord_store::Summaries;
 
@@ -128,6 +127,9 @@ impl World {
                 self.record("divergence found");
                 assert!(self.has_diverged, "no object has diverged, but node {node} logs: {text}");
             }
+            Action::Note(_, text) if text.starts_with("the ready-made classes") => {
+                self.record("renewal failed");
+            }
             Action::Note(_, text) if text.starts_with("upgrade") => self.record(match text {
                 _ if text.starts_with("upgraded") => "upgrade committed",
                 _ if text.contains("failed on") => "upgrade aborted after a failure",
@@ -156,11 +158,11 @@ impl World {
         }
     }
 
-    /// Checks that a replica of a later release does not serve, read or propose below version 4.
+    /// Checks that a replica does not serve, read or propose below the versions of its release.
     fn check_old_version(&self, node: usize, action: &Action) {
         let slot = &self.nodes[node];
         let Some(replica) = &slot.replica else { return };
-        if replica.version() >= Version::V4 || slot.versions.max < Version::V4 {
+        if replica.version() >= slot.versions.min {
             return;
         }
         let is_proposal = |record: &Record| {

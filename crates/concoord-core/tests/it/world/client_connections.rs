@@ -171,7 +171,11 @@ impl World {
         assert!(bytes.starts_with(&PREAMBLE));
         bytes.advance(PREAMBLE.len());
         let frame = take_frame(&mut bytes, HELLO_BYTES_MAX).unwrap().unwrap();
-        let Hello::Client(hello) = read_message(&frame).unwrap() else { panic!("it is no client") };
+        let Hello::Client(mut hello) = read_message(&frame).unwrap() else {
+            panic!("it is no client")
+        };
+        // A replica of an old release has clients of that release.
+        hello.versions.min = hello.versions.min.min(self.nodes[node].versions.min);
         let welcome = self.nodes[node].replica.as_ref().unwrap().answer_client_hello(&hello);
         let mut frame = BytesMut::new();
         write_frame(&welcome, &mut frame);

@@ -3,10 +3,12 @@
 //!
 //! From version 2 on, it copies the stored records into a draft, as the server does.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use concoord_core::journal::Journal;
 use concoord_core::replica::{CodeAction, Event, Replica, WorkerAction};
-use concoord_protocol::code::{Code, Migration, Repeats};
+use concoord_protocol::code::{Code, Direction, Migration, Repeats};
 use concoord_protocol::message::HostedStep;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::ReplicaId;
@@ -21,6 +23,10 @@ use crate::list::{LIST, environment, version};
 #[derive(Default)]
 pub(super) struct Versions {
     current: i64,
+    /// Empty for the code that the replica was started with.
+    pub(super) code: Arc<Code>,
+    /// Whether the replica has yet to learn if the code needs a renewal.
+    pub(super) is_unchecked: bool,
     /// The environment that the code needs.
     pub(super) environment: u8,
     /// The classes of that version; `None` for those that the replica was started with.
@@ -32,6 +38,8 @@ impl Versions {
     fn of(code: &Code) -> Self {
         Self {
             current: version(code),
+            code: Arc::new(code.clone()),
+            is_unchecked: true,
             environment: environment(code),
             classes: Some(code.classes()),
             next: None,
@@ -166,6 +174,7 @@ impl World {
     pub(super) fn pass_waiting(&mut self, node: usize) {
         let applied = self.nodes[node].replica.as_ref().map_or(0, Replica::applied);
         while let Some(action) = self.nodes[node].worker.waiting.pop_front() {
+            self.check_renewed(node, &action);
             let worker = &mut self.nodes[node].worker;
             let WorkerAction::Code(change) = &action else {
                 let event = worker.journal.add(action);
@@ -358,7 +367,9 @@ impl World {
         assert!(!is_known || list == *slot.list.lock().unwrap(), "the draft lacks changes");
 
         // Repeated calls must get their first results, so such a conversion leaves the list as it is.
-        if matches!(conversion, None | Some(Repeats::Nothing)) {
+        // So does a renewal, since the list is no ready-made class.
+        let is_renewal = next.migration.options.direction == Direction::Renewal;
+        if matches!(conversion, None | Some(Repeats::Nothing)) && !is_renewal {
             list.push(version(code));
             objects.appended(&list, 0);
         }

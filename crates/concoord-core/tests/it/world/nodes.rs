@@ -97,7 +97,11 @@ impl World {
             versions: first_release.unwrap_or(slot.versions),
             ..Member::new(id, slot.address.clone())
         };
-        let hosting = self.new_objects(node);
+        let mut hosting = self.new_objects(node);
+        if self.has_ready_made && !hosting.code.is_empty() {
+            hosting.code = Arc::new(self.with_ready_made(node, &hosting.code));
+        }
+        let own_code = Arc::clone(&hosting.code);
         let backlog_limit = self.nodes[node].backlog_limit;
         let config = Config { greeted_by, backlog_limit, ..self.config(member, bootstrap, seed) };
         let slot = &mut self.nodes[node];
@@ -124,6 +128,9 @@ impl World {
         let incarnation = slot.incarnation;
         let first = self.now + self.random.below(TICK);
         self.schedule(first, SimEvent::Tick(node, incarnation));
+        if self.has_ready_made {
+            self.check_ready_made(node, own_code);
+        }
         self.dial(node);
     }
 

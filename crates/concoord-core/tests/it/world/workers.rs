@@ -293,6 +293,11 @@ impl World {
         if std::mem::take(&mut worker.is_loading) && !worker.journal.is_restoring() {
             self.post(node, Event::Restored(Ok(())));
         }
+        let versions = &mut self.nodes[node].worker.versions;
+        if self.has_ready_made && std::mem::take(&mut versions.is_unchecked) {
+            let code = Arc::clone(&versions.code);
+            self.check_ready_made(node, code);
+        }
         let spent = self.spend_time(node);
         if let ControlFlow::Break(Some(time)) = spent {
             self.nodes[node].worker.is_scheduled = true;

@@ -1,6 +1,7 @@
 //! Sends a worker its requests, kills it if it takes too long, and replaces it if it has ended.
 
 use std::cell::{Cell, RefCell};
+use std::ffi::OsString;
 use std::fs::File;
 use std::io;
 use std::rc::Rc;
@@ -52,14 +53,14 @@ const OBSERVE_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// What outlives the processes of a worker.
 pub(super) struct Host {
-    spec: WorkerSpec,
+    pub(super) spec: WorkerSpec,
     pub(super) code: Arc<Code>,
     pub(super) default_class: String,
     pub(super) tables: WorkerTables,
     pub(super) journal: RefCell<Journal>,
     /// Notified when the journal has changed.
     pub(super) changed: Notify,
-    inbox: Inbox,
+    pub(super) inbox: Inbox,
     /// Notified when the journal has changed, and so may release answers that it holds back.
     pub(super) released: Notify,
     /// Notified when an idle worker may have got work, and so must be checked again.
@@ -72,6 +73,8 @@ pub(super) struct Host {
     renewal_due: Notify,
     /// Why the code does not load, as long as no process has loaded it.
     pub(super) load_failure: RefCell<Option<ExternalError>>,
+    /// [`Process::outdated_for`] of the first process.
+    pub(super) outdated_for: SetOnce<Option<Vec<OsString>>>,
 }
 
 type Exported = Result<Bytes, ExternalError>;
@@ -110,6 +113,7 @@ enum ProcessEnd {
 
 /// Keeps a worker running until this task is dropped.
 pub(super) async fn supervise(host: Rc<Host>, mut process: Process) {
+    host.outdated_for.set(process.outdated_for.take()).expect("a host has one supervisor");
     let (mut pause, monitor) = (RESTART_PAUSE, host.monitor.wait().await);
     loop {
         host.tables.store().platform.send_replace(process.platform.clone());
@@ -169,6 +173,7 @@ impl Host {
             stored_checkpoints: Cell::new(0),
             renewal_due: Notify::new(),
             load_failure: RefCell::default(),
+            outdated_for: SetOnce::new(),
         })
     }
 

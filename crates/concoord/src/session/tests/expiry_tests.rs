@@ -92,11 +92,9 @@ fn late_answer_confirms_only_the_time_of_its_own_keep_alive() {
 }
 
 /// Sends three keep-alives to a replica that is not ready at the first one, and then answers two.
-/// Returns how long before the last one the session is confirmed.
-fn lag_after_waiting(version: Version) -> Duration {
+#[test]
+fn answers_after_a_wait_confirm_only_their_own_keep_alives() {
     let mut harness = Harness::open(&[1]);
-    let Link::Up(connection) = &mut harness.session.link else { panic!("it is connected") };
-    connection.version = version;
     for answer in
         [Answer::Waiting("it catches up".into()), Answer::Alive(SESSION), Answer::Alive(SESSION)]
     {
@@ -104,17 +102,7 @@ fn lag_after_waiting(version: Version) -> Duration {
         harness.session.keep_alive(harness.now);
         harness.send(&answer);
     }
-    harness.now.saturating_sub(harness.session.confirmed_at)
-}
-
-#[test]
-fn answers_after_a_wait_confirm_only_their_own_keep_alives() {
-    assert_eq!(lag_after_waiting(Version::V4), Duration::from_millis(50));
-}
-
-#[test]
-fn keep_alive_that_a_replica_of_2_2_has_dropped_delays_no_later_one() {
-    assert_eq!(lag_after_waiting(Version::V3), Duration::ZERO);
+    assert_eq!(harness.now - harness.session.confirmed_at, Duration::from_millis(50));
 }
 
 #[test]

@@ -129,19 +129,3 @@ fn abandoned_poll_is_cancelled_and_its_answer_ignored() {
     harness.send(&page(ticket));
     assert_eq!(harness.results(), []);
 }
-
-#[test]
-fn replica_of_release_2_0_gets_no_poll() {
-    let mut harness = Harness::new(&[1]);
-    harness.poll();
-    harness.accept(1);
-    let mut old = welcome(CLUSTER, 1, 1, &[1]);
-    if let Welcome::Client { version, .. } = &mut old {
-        *version = Version::V1;
-    }
-    harness.send(&old);
-    harness.poll();
-    assert_eq!(harness.received(), []);
-    let results = harness.results();
-    assert!(matches!(results[..], [(_, Err(Error::Refused(_))), (_, Err(Error::Refused(_)))]));
-}

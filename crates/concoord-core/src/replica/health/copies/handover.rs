@@ -13,7 +13,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use concoord_protocol::version::Version;
 use concoord_protocol::view::ReplicaId;
 
 use super::shared_checkpoints::SharedCheckpoints;
@@ -99,7 +98,7 @@ impl DivergedLeadership {
         let hosted_start = state.events.hosted_start();
         let has_ended_readers =
             self.end_of_readers.is_some_and(|it| it.hosted_start < hosted_start);
-        if has_ended_readers || !self.has_taken_over || state.view.version < Version::V5 {
+        if has_ended_readers || !self.has_taken_over {
             return DivergedLeaderAction::Keep;
         }
         let steps = facts.machine.steps();

@@ -1,0 +1,111 @@
+//! The *renewal* of the ready-made classes, such as `Jobs`: the upgrade that gives them the source of this
+//! release.
+//!
+//! # Problem
+//!
+//! A cluster stores the source of these classes, since its log must be replayed by the code that wrote it.
+//! But clients know only the classes of their own release. Stored source is outdated after the move to a new
+//! release, and after the restore of an old backup.
+//!
+//! # Steps
+//!
+//! 1. Each worker compares the stored files with those of its release. If they differ, the server makes the
+//!    renewed code, and passes it to the replica ([`Event::ReadyMadeChecked`]).
+//! 2. The leader proposes that code as [`Command::Renew`], once the cluster has the version of the leader's
+//!    release. Until the command is applied, the leader logs no hosted call and confirms no read.
+//! 3. The command begins an upgrade (`upgrades`) whose pause begins at once. So no client's call runs with
+//!    the outdated source.
+//!
+//! # Failures
+//!
+//! - The leader dies: the next leader proposes the command, or finds the upgrade pending.
+//! - The upgrade is aborted: calls continue with the stored source, since the classes of the user must not
+//!   depend on the renewal. The leader tries again after a pause, which doubles each time.
+//!
+//! [`Event::ReadyMadeChecked`]: crate::replica::Event::ReadyMadeChecked
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use concoord_protocol::code::{Code, Direction};
+
+use crate::format::entry::Command;
+use crate::machine::Machine;
+
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(2);
+const RETRY_PAUSE_MAX: Duration = Duration::from_hours(1);
+
+#[derive(Default)]
+pub(crate) struct Renewal {
+    /// The code that a worker has checked last.
+    checked: Arc<Code>,
+    /// The renewed form of `checked`; `None` if that needs no renewal.
+    renewed: Option<Arc<Code>>,
+    /// The cluster's code for which `progress` holds; `None` if that must be found again.
+    code: Option<Arc<Code>>,
+    progress: Progress,
+    /// The local time before which this replica proposes no further renewal.
+    retry_at: Duration,
+    retry_pause: Duration,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Progress {
+    #[default]
+    NotNeeded,
+    /// No worker has checked the code yet.
+    Unchecked,
+    Due,
+    /// A renewal is pending, or has failed.
+    Begun,
+}
+
+impl Renewal {
+    /// Records what a worker has found out about some code.
+    pub(crate) fn record_check(&mut self, code: Arc<Code>, renewed: Option<Arc<Code>>) {
+        if code != self.checked {
+            *self = Self { checked: code, renewed, ..Self::default() };
+        }
+    }
+
+    /// Follows the changes of the cluster's code, and of the pending upgrade.
+    pub(crate) fn follow(&mut self, machine: &Machine, now: Duration) {
+        let code = machine.code();
+        if self.code.as_ref().is_none_or(|known| !Arc::ptr_eq(known, code)) {
+            self.progress = self.progress_of(code);
+            self.code = Some(Arc::clone(code));
+        }
+        let pending = machine.pending_upgrade().map(|it| it.options.direction);
+        if self.progress != Progress::NotNeeded && pending == Some(Direction::Renewal) {
+            self.progress = Progress::Begun;
+            self.retry_at = now + self.retry_pause.max(RETRY_PAUSE_MIN);
+        }
+    }
+
+    fn progress_of(&self, code: &Arc<Code>) -> Progress {
+        let has_checked_files = code.ready_made_files().eq(self.checked.ready_made_files());
+        if code.ready_made_files().next().is_none() || has_checked_files && self.renewed.is_none() {
+            Progress::NotNeeded
+        } else if *code == self.checked {
+            Progress::Due
+        } else {
+            Progress::Unchecked
+        }
+    }
+
+    /// Whether the ready-made classes may be outdated, and no renewal has begun.
+    pub(super) const fn is_awaited(&self) -> bool {
+        matches!(self.progress, Progress::Unchecked | Progress::Due)
+    }
+
+    /// Returns the command that begins a renewal, if one is due now.
+    pub(super) fn next_command(&mut self, now: Duration) -> Option<Command> {
+        if !matches!(self.progress, Progress::Due | Progress::Begun) || now < self.retry_at {
+            return None;
+        }
+        let renewed = self.renewed.as_ref()?;
+        self.retry_pause = (2 * self.retry_pause).clamp(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
+        self.retry_at = now + self.retry_pause;
+        Some(Command::Renew { replaces: self.checked.digest(), code: Arc::clone(renewed) })
+    }
+}
