@@ -73,12 +73,13 @@ def test_timer_may_call_what_is_no_method_of_the_class(cls: type, method: str) -
     assert alarm.ring() == 3
 
 
-def test_worker_warns_of_an_unknown_method(capfd) -> None:
+def test_worker_refuses_an_unknown_method() -> None:
     with WorkerProcess("waiting.Alarm") as worker:
-        assert worker.call("set", 1, "rung") is None
-    assert "WARNING: the object '' has set a timer" in capfd.readouterr().err
+        assert "has no method 'rung'" in repr(worker.call("set", 1, "rung"))
 
 
-def test_version_1_accepts_an_unknown_method() -> None:
-    with WorkerProcess("waiting.Alarm", version=1) as worker:
+@pytest.mark.parametrize("version", [1, 5])
+def test_old_version_accepts_an_unknown_method(capfd, version) -> None:
+    with WorkerProcess("waiting.Alarm", version=version) as worker:
         assert worker.call("set", 1, "rung") is None
+    assert version == 1 or "WARNING: the object '' has set a timer" in capfd.readouterr().err

@@ -271,8 +271,7 @@ class HostedClass:
         if is_dynamic or hasattr(cls, method) or method in getattr(instance, "__dict__", ()):
             return
         message = f"{self.name} has no method {method!r:.200}"
-        # Release 2.0 accepts such a timer, so its programs must keep working in a cluster.
-        if must_exist or not rules.is_worker:
+        if must_exist or rules.current.refuses_unknown_timers:
             raise AttributeError(message)
         sys.stderr.write(f"WARNING: the object {name!r:.200} has set a timer, but {message}\n")
 
@@ -425,7 +424,7 @@ class Classes(dict[str, HostedClass]):
         return any(it.wants_command for hosted in self.values() for it in hosted.methods.values())
 
     def warnings(self) -> list[str]:
-        """Describe the methods whose results can't be sent. Release 2.0 hosted such classes."""
+        """Describe the methods whose results can't be sent."""
         return [str(fault) for hosted in self.values() for fault in signatures.faults(hosted.cls)]
 
     def _write_notes(self, installed: Installed, sources: dict[str, bytes]) -> None:

@@ -60,6 +60,7 @@ def call_later(seconds: Duration, method: str, /, *args: Any, **kwargs: Any) -> 
 
     Raises:
         TypeError: `method` is no string.
+        AttributeError: The object has no such method.
         RuntimeError: The running method is read-only.
     """
     check_timer("call_later", method)
@@ -98,6 +99,7 @@ def call_at(when: float | datetime, method: str, /, *args: Any, **kwargs: Any) -
 
     Raises:
         TypeError: `when` is a `datetime` without a time zone, or `method` is no string.
+        AttributeError: The object has no such method.
         RuntimeError: The running method is read-only.
     """
     if determinism.is_version_1():
