@@ -25,6 +25,9 @@ use crate::python::codec::{Codec, Failure};
 use crate::python::errors::exception;
 use crate::python::host::{Any, Host, Rules, python_class};
 
+/// How many due timers one step fires. A timer that sets itself again at once must let time pass.
+const TIMERS_PER_STEP: u32 = 500;
+
 /// The class and the name of an object. This is `Key` in `_host/local_objects.py`.
 #[derive(FromPyObject)]
 struct Key {
@@ -160,7 +163,7 @@ impl LocalDriver {
     }
 
     fn wake(&self, step: &Any<'_>) -> PyResult<bool> {
-        self.apply(step, |_| HostedStep::Wake)
+        self.apply(step, |_| HostedStep::Fire(TIMERS_PER_STEP))
     }
 
     fn end_session(&self, step: &Any<'_>) -> PyResult<bool> {

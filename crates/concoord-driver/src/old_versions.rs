@@ -6,7 +6,7 @@
 //! | module | called by | contents |
 //! | --- | --- | --- |
 //! | `worker` | `worker::service` | serves the requests of version 1, without the driver |
-//! | `background` | `Driver`, `background::maintenance` | how version 2 fires timers, and finds the timer or hook that crashes workers. `LocalObjects` also fires its timers in this way |
+//! | `background` | `Driver`, `background::maintenance` | how version 2 fires timers, and finds the timer or hook that crashes workers |
 //! | `objects` | `objects::headers`, the module `background` here | the counts of those crashes, which version 2 stores |
 
 pub(crate) mod background;

@@ -13,6 +13,7 @@ mod service;
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
+use std::sync::atomic::Ordering;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use pyo3::exceptions::PyRuntimeError;
@@ -21,6 +22,7 @@ use rustix::process::Signal;
 
 use self::connection::Connection;
 use self::service::Service;
+use crate::python::errors::IS_WORKER;
 use crate::python::host::Host;
 
 /// The function that [`Worker::guard_clients`] has set. Clients must call it themselves, because

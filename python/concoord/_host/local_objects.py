@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import dataclasses
 import datetime
 import functools
 import importlib
@@ -223,10 +222,8 @@ class LocalObjects:
         self._hosted = hosted
         self._modules = KnownModules(hosted.modules())
         self._failures: collections.deque[BaseException] = collections.deque()
-        # No leader gives timers their turns, and `advance` raises their failures.
-        local_rules = dataclasses.replace(rules.LATEST, contains_failures=False)
         # A traceback refers to this object, and Python can't collect a cycle through the driver.
-        self._driver = LocalDriver(Host(hosted, weakref.proxy(self._failures)), local_rules)
+        self._driver = LocalDriver(Host(hosted, weakref.proxy(self._failures)), rules.LATEST)
         self._warned: set[str] = set()
         self._published: dict[Key, list[bytes]] = {}
 

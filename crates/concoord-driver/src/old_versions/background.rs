@@ -6,9 +6,6 @@
 //! skipped `Wake` step also counts as a failure of the sweep. After a timer has failed, the next
 //! entry fires timers but does not sweep, so that only the real cause collects further failures.
 //! After three failures in a row, the timer or that part of the sweep is dropped.
-//!
-//! `LocalObjects` also fires its timers in this way, because it has no leader that would propose
-//! further entries for the remaining timers.
 
 use std::sync::Arc;
 

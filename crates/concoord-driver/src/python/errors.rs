@@ -1,5 +1,7 @@
 //! The exceptions that the driver raises or handles.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use pyo3::exceptions::{PyMemoryError, PyRuntimeError};
 use pyo3::import_exception;
 use pyo3::prelude::*;
@@ -55,10 +57,14 @@ pub(crate) fn exception<'py>(py: Python<'py>, error: &PyErr) -> Any<'py> {
     error.clone_ref(py).into_value(py).into_bound(py).into_any()
 }
 
+/// Whether this process is a worker. Otherwise it is a user's test with `LocalObjects`.
+pub(crate) static IS_WORKER: AtomicBool = AtomicBool::new(false);
+
 /// Ends the worker if `error` comes from a lack of memory or stack. Such an error must not become
 /// the result of a call, because other replicas may have enough memory.
 pub(crate) fn exit_if_out_of_memory(py: Python<'_>, error: &PyErr) {
-    if error.is_instance_of::<NoStackError>(py) || is_from_allocator(py, error) {
+    let is_exhausted = error.is_instance_of::<NoStackError>(py) || is_from_allocator(py, error);
+    if is_exhausted && IS_WORKER.load(Ordering::Relaxed) {
         error.display(py);
         std::process::exit(1);
     }
