@@ -26,6 +26,7 @@ use concoord_protocol::code_notes::RUN_MIGRATIONS;
 use concoord_protocol::fingerprint::RULE;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::package_rule::PackageRule;
+use concoord_protocol::version::Versions;
 use concoord_protocol::view::View;
 use concoord_server::hosting::next_code::{Findings, Installed};
 use concoord_server::hosting::python_process;
@@ -468,10 +469,6 @@ fn plan_from_files(
     let mut classes = class_modules::expand(&options.classes, &cluster.names, python)?;
     if options.names_nothing() {
         classes = cluster.code.classes();
-        // `Jobs` changes only if it is named, or if no other class can bring the new environment.
-        if classes.len() > 1 {
-            classes.retain(|class| class != new_code::JOBS);
-        }
     }
     // A module may still define a class that this command removes.
     let is_removed = |class: &String| {
@@ -764,6 +761,12 @@ fn cluster_view(boot: &str) -> Result<View, Failure> {
 
 /// Refuses a cluster that is between two releases.
 fn check_releases(view: &View) -> Result<(), Failure> {
+    // The new code has the ready-made classes of this command's release.
+    if view.version > Versions::SUPPORTED.max {
+        let text =
+            "the cluster has a newer release of ConCoord than this command: install that release";
+        return Err(Failure::new(Exit::Refused, text));
+    }
     let ahead = view.members.iter().filter(|(member, _)| member.versions.max > view.version);
     let state = match ahead.count() {
         0 => return Ok(()),
@@ -844,7 +847,7 @@ fn pause_notice(plan: &Plan, old: &Code, new: &Code) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use concoord_protocol::version::{Version, Versions};
+    use concoord_protocol::version::Version;
     use concoord_protocol::view::{ClusterId, ForkPoint, Member, ReplicaId, Role};
 
     use super::*;
@@ -866,7 +869,7 @@ mod tests {
         check(6, [6, 6]).unwrap();
         for (version, highest, reason) in [
             (6, [6, 7], "different releases"),
-            (7, [8, 7], "different releases"),
+            (7, [7, 7], "newer release"),
             (6, [7, 7], "all members answer"),
         ] {
             let Err(failure) = check(version, highest) else { panic!("{highest:?} is accepted") };

@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, TypedDict
+from typing import TYPE_CHECKING, NamedTuple, NotRequired, TypedDict
 
 from concoord._base import code_notes
 
 if TYPE_CHECKING:
-    from typing_extensions import NotRequired
-
     from concoord._host.code.index_keys import KeyReader
 
 OPTION = "--installed="

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use concoord_protocol::code::Code;
+use concoord_protocol::code::{Code, READY_MADE_FOLDER};
 use concoord_protocol::code_notes::{OUTLINES, RUN_MIGRATIONS};
 use concoord_protocol::fingerprint::{Fingerprint, UNRECORDED};
 use concoord_server::hosting::local_code;
@@ -26,11 +26,6 @@ const PYTHON: &str = "Python";
 pub(crate) const CLASS_PART: &str = "class ";
 
 pub(super) const JOBS: &str = "concoord.object.jobs.Jobs";
-/// The beginnings of the names of the files and classes of all ready-made classes.
-const READY_MADE_PARTS: &[&str] = &["concoord/object/"];
-/// The beginnings of the names of the files and classes of `Jobs`.
-const JOBS_PARTS: &[&str] =
-    &["concoord/object/job", "concoord/object/_job", "concoord/object/storedjob"];
 
 /// What this host lacks of a class.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -84,12 +79,6 @@ pub(super) fn for_plan(
         let mut checked = if checks_all { classes.to_vec() } else { plan.named.clone() };
         checked.retain(|class| !code.is_absent(class));
         findings.warnings.extend(runtime.block_on(checker.warnings(&checked)));
-        // Another version of `Jobs` converts the stored queues, and no rollback undoes that.
-        if old.has(JOBS) && code.has(JOBS) && !plan.named.iter().any(|it| it == JOBS) {
-            let others = part_of(&code, |name| !is_one_of(name, JOBS_PARTS))?;
-            let jobs = part_of(old, |name| is_one_of(name, JOBS_PARTS))?;
-            return Ok((with_ready_made(&others, &jobs, &code.classes())?, findings));
-        }
         Ok((code, findings))
     };
     let mut failure = match load(&plan.hosted, Some(installed)) {
@@ -155,7 +144,7 @@ pub(super) fn for_rollback(previous: &Code, present: &Code) -> Result<Code, Fail
         return Err(Failure::new(Exit::Refused, text));
     }
     let base = if previous.is_empty() { &without_classes(present)? } else { previous };
-    let ready_made = part_of(present, |name| is_one_of(name, READY_MADE_PARTS))?;
+    let ready_made = part_of(present, is_ready_made)?;
     let mut code = with_ready_made(base, &ready_made, &previous.classes())?;
     if let Some(run) = present.sources.get(RUN_MIGRATIONS) {
         code.sources.insert(RUN_MIGRATIONS.into(), run.clone());
@@ -178,10 +167,11 @@ fn part_of(code: &Code, is_wanted: impl Fn(&str) -> bool) -> Result<Code, Failur
     Ok(Code { fingerprint: fingerprint(parts)?, ..part })
 }
 
-fn is_one_of(name: &str, parts: &[&str]) -> bool {
+/// Returns whether a file or a class belongs to the ready-made classes.
+fn is_ready_made(name: &str) -> bool {
     // The outline of a module goes with that module.
     let name = name.strip_prefix(OUTLINES).unwrap_or(name);
-    parts.iter().any(|part| name.replace('.', "/").starts_with(part))
+    name.replace('.', "/").starts_with(READY_MADE_FOLDER)
 }
 
 /// Refuses code that still has a removed class. Another class has then brought it along.

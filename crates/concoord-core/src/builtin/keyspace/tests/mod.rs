@@ -1,4 +1,4 @@
-//! Tests of the key space. `make test-etcd` compares its answers with etcd's answers.
+//! Tests of the key space. `tests/long/etcd` compares its answers with etcd's answers.
 
 use std::collections::BTreeMap;
 
