@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from support.forked_workers import Template
 
 WARNINGS_TAG = b"\xdacc\x00\x09"
-VERSION = 5
+VERSION = 6
 """The cluster version, unless a test names another one."""
 ADDR_NO_RANDOMIZE = 0x0040000  # <sys/personality.h>
 
