@@ -1,9 +1,8 @@
-//! Attaches warnings for the caller to the reply of a hosted method. This needs cluster version 4.
+//! Attaches warnings for the caller to the reply of a hosted method.
 //!
 //! The warnings are put in front of the encoded result or exception. They consist of a CBOR tag
 //! that no value uses, and a text with one line for each warning. So the warnings are stored with
-//! the reply, and a client that repeats the call gets them again. The server removes them for
-//! clients of earlier protocol versions.
+//! the reply, and a client that repeats the call gets them again.
 
 use bytes::Bytes;
 use minicbor::Decoder;

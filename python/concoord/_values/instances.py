@@ -95,7 +95,7 @@ flag, and so is not converted. The worker resets the flag before each call.
 _KEEP_MARK = "keep"
 """A value of `own_copies.ATTRIBUTE` that the arguments in logs of cluster version 5 may have.
 
-`keep_mark.rs` in `concoord-protocol` describes the mark.
+With it, a client asked the worker not to convert the instance to the method's annotated class.
 """
 
 _misfits: contextvars.ContextVar[list[Record | Row]] = contextvars.ContextVar("misfits")

@@ -54,8 +54,7 @@ def read_page(searched: Index | type, search: Search, *, is_for_client: bool = F
 
 
 def _check_version(search: Search) -> None:
-    # A replica of release 2.3 would pass on a search with `fields` without checking their rights.
-    # Such a replica can be a member until the cluster version is raised.
+    # Logs of older versions have calls that got these refusals.
     is_new = not search.index_name or search.fields is not None or search.with_counts
     if is_new and not rules.current.has_field_searches:
         raise RefusedError(
