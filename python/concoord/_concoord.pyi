@@ -45,6 +45,7 @@ __all__ = [
     "before_fork",
     "builtin_interface",
     "builtin_roles",
+    "check_path",
     "close_all",
     "convert_old_object",
     "decode",
@@ -59,6 +60,8 @@ __all__ = [
     "history_page",
     "index_key",
     "is_on_nfs",
+    "names_folder",
+    "parse_seconds",
     "plain_json",
     "run",
     "sort_key",
@@ -556,6 +559,15 @@ def is_on_nfs(path: PathLike[str], /) -> bool:
 
 def descendants_of_thread(thread: int) -> list[int]:
     """Return the ids of the processes that a thread has started, and of their descendants."""
+
+def names_folder(place: str, /) -> bool:
+    """Return whether a text names a data folder, and not the addresses of replicas."""
+
+def check_path(path: str, /) -> None:
+    """Raise `ValueError` for a path with quotes or blanks around it."""
+
+def parse_seconds(text: str, /) -> float | None:
+    """Return the seconds of a duration that is written as text; `None` if the text is invalid."""
 
 def builtin_interface(class_: str, /) -> _Interface:
     """Return the interface of a built-in class."""

@@ -66,6 +66,17 @@ def test_text_around_a_token_is_named(shared, form):
     assert "must start with concoord-token-" in errors, errors
 
 
+def test_quotes_around_a_path_are_refused_before_anything_is_created(monkeypatch):
+    assert "remove them" in run("key", "show", "--key", '"keys"', code=2)
+    assert "remove them" in run("restore", "backup", "-b", "'./data'", code=2)
+    for place in '"./data"', "./data\r\n", Path('"data"'):
+        with pytest.raises(ValueError, match="remove them"):
+            concoord.open(place)
+    monkeypatch.setenv("CONCOORD_KEY_FILE", '"keys"')
+    assert "CONCOORD_KEY_FILE has quotes" in run("key", "show", code=2)
+    assert not list(Path().iterdir())
+
+
 def test_advice_on_a_key_file_works_in_a_container():
     run("key", "show", "--key", "keys")
     Path("keys").chmod(0o644)

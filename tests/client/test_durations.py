@@ -43,7 +43,7 @@ def session(running):
         *[("250ms", 0.25), ("10s", 10), ("1h30m", 5400), ("2d", 172800), ("1w", 604800)],
         *[(" 1h 30m\n", 5400), ("10 s", 10), ("1.1h", 3960), (".5s", 0.5), ("60", 60)],
         *[("3 min", 180), ("2 days 1 second", 172801), ("1minute500ms", 60.5), ("5e-1", 0.5)],
-        *[("\ufeff5.s\r", 5), ("1\xa0hour", 3600)],
+        *[("5s\r", 5), ("1.14s", 1.14)],
         *[(timedelta(minutes=2), 120), (decimal.Decimal("1.5"), 1.5), (-1, -1)],
     ],
 )
@@ -55,6 +55,18 @@ def test_each_form_gives_its_seconds(duration, seconds):
 def test_unclear_text_is_refused_by_the_name_of_its_argument(text):
     with pytest.raises(ValueError, match=r"^lease must be .* '1h30m' .{,80}$"):
         to_seconds("lease", text)
+
+
+@pytest.mark.parametrize("version", [2, 5, 6])
+def test_worker_reads_durations_by_the_rules_of_the_call(version):
+    with WorkerProcess("kettle.Kettle", version=version) as worker:
+        only_old, only_new = (worker.call("start", it) for it in ("\ufeff5s", "+5"))
+    accepted, refused = (only_old, only_new) if version < 6 else (only_new, only_old)
+    assert accepted is None
+    assert str(refused.error) == (
+        "seconds must be a number of seconds, a timedelta, or text such as '250ms', '10s', "
+        "'1h30m' or '2d', not " + ("'+5'" if version < 6 else r"'\ufeff5s'")
+    )
 
 
 def test_no_public_parameter_takes_only_a_number_of_seconds():

@@ -30,15 +30,16 @@ def dns(monkeypatch: pytest.MonkeyPatch) -> Iterator[Responder]:
         yield responder
 
 
-@pytest.mark.parametrize("form", ["{}\n", "{}\r\n", " {} ", "\ufeff{}", '"{}"\n'])
-def test_path_is_trimmed_unless_the_untrimmed_folder_exists(tmp_path, monkeypatch, form) -> None:
+@pytest.mark.parametrize("form", ["{}\n", "{}\r\n", " {} ", '"{}"\n'])
+def test_path_with_quotes_or_blanks_is_refused_even_if_it_exists(tmp_path, monkeypatch, form):
     monkeypatch.chdir(tmp_path)
     typed = form.format("./data")
-    assert folder_in(typed) == "./data"
-    assert folder_in(Path(form.format("data"))) == "data"
-    assert folder_in(form.format("host:14000")) is None
     Path(typed).mkdir(parents=True)
-    assert folder_in(typed) == typed
+    for place in typed, Path(form.format("data")):
+        with pytest.raises(ValueError, match="remove them"):
+            folder_in(place)
+    assert folder_in(f"./{typed}/") == f"./{typed}/"
+    assert folder_in(form.format("host:14000")) is None
 
 
 def test_name_of_a_database_file_is_refused_unless_a_host_has_it(dns: Responder) -> None:
@@ -62,12 +63,13 @@ def test_address_with_a_slash_is_not_taken_for_a_folder() -> None:
 
 @pytest.mark.usefixtures("dns")
 def test_program_and_commands_find_the_same_folder(project: Project) -> None:
-    project.output(OPEN.replace("./data", r"./data\n") + "cart.add(1)")
+    project.output(OPEN + "cart.add(1)")
     with project.running(OPEN) as program:
         assert program.ask("cart.show()") == "[1]"
-        for spelling in ["-b", " ./data\r\n"], ["-b./data"], ["--boot=./data/"]:
+        for spelling in ["-b", "./data"], ["-b./data"], ["--boot=./data/"]:
             assert "ada" in project.command("objects", *spelling).stdout
     for typed, code, advice in [
+        (" ./data\r\n", 2, "remove them"),
         ("data", 5, "write './data'"),
         ("data/", 2, "write './data/'"),
         ("./missing", 2, "does not exist"),

@@ -18,8 +18,11 @@ use pyo3::prelude::*;
 
 #[pymodule]
 mod _concoord {
+    use std::path::PathBuf;
+
+    use pyo3::exceptions::PyValueError;
     use pyo3::prelude::*;
-    use pyo3::types::PyTuple;
+    use pyo3::types::{PyString, PyTuple};
 
     #[pymodule_export]
     use super::cli::run;
@@ -58,6 +61,31 @@ mod _concoord {
         let timeout = std::time::Duration::from_secs(timeout_seconds);
         let parsed = bootstrap.parse::<concoord::Bootstrap>();
         py.detach(|| parsed.and_then(|it| it.look_up(timeout)).is_ok())
+    }
+
+    /// Returns whether a text names a data folder, and not the addresses of replicas.
+    #[pyfunction]
+    #[pyo3(signature = (place, /))]
+    fn names_folder(place: &Bound<'_, PyString>) -> bool {
+        concoord_os::names_folder(&place.to_string_lossy())
+    }
+
+    /// Raises `ValueError` for a path with quotes or blanks around it.
+    #[pyfunction]
+    #[pyo3(signature = (path, /))]
+    fn check_path(path: &Bound<'_, PyAny>) -> PyResult<()> {
+        let path: PathBuf = path.extract()?;
+        concoord_os::check_path(&path).map_err(|advice| {
+            PyValueError::new_err(format!("{:?}: {advice}", path.to_string_lossy()))
+        })
+    }
+
+    /// Returns the seconds of a duration that is written as text; `None` if the text is invalid.
+    #[pyfunction]
+    #[pyo3(signature = (text, /))]
+    fn parse_seconds(text: &Bound<'_, PyString>) -> Option<f64> {
+        // `as_secs_f64` rounds twice, and would return 1.1400000000000001 for `1.14s`.
+        concoord_os::parse_seconds(&text.to_string_lossy()).map(|it| it.as_nanos() as f64 / 1e9)
     }
 
     #[pymodule_init]

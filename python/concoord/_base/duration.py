@@ -1,16 +1,16 @@
 """Reads the durations that the Python API takes.
 
 The source of a class in `concoord.object` must not import this module: clusters store that source,
-and workers of release 2.0 run it. Its proxy converts the durations.
+and later releases must still run it. Its proxy converts the durations.
 """
 
 from __future__ import annotations
 
 import datetime
-import re
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from concoord._base.argument_types import check_type
+from concoord._concoord import parse_seconds
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -26,16 +26,8 @@ A duration is a number of seconds, a `timedelta`, or text such as `"250ms"`, `"1
 `"2d"`.
 """
 
-_UNITS_MS = {
-    "ms": 1,
-    **dict.fromkeys(("s", "sec", "second", "seconds"), 1000),
-    **dict.fromkeys(("m", "min", "minute", "minutes"), 60_000),
-    **dict.fromkeys(("h", "hour", "hours"), 3_600_000),
-    **dict.fromkeys(("d", "day", "days"), 86_400_000),
-    **dict.fromkeys(("w", "week", "weeks"), 604_800_000),
-}
-_NUMBER = r"[0-9]{1,20}(?:\.[0-9]{0,20})?|\.[0-9]{1,20}"
-_PART = rf"({_NUMBER})\s*({'|'.join(_UNITS_MS)})(?![a-z])\s*"
+parse_text: Callable[[str], float | None] = parse_seconds
+"""Returns the seconds of a text. The worker replaces it, since old logs need the old parser."""
 
 needs_numbers: Callable[[], bool] = lambda: False  # noqa: E731 - the worker replaces it
 """Whether the running method must fail as in release 2.0, where all durations are numbers."""
@@ -50,15 +42,11 @@ def to_seconds(name: str, duration: object) -> float:
     if isinstance(duration, datetime.timedelta):
         return duration.total_seconds()
     if isinstance(duration, str):
-        text = duration.strip().strip("\ufeff\u200b").strip()
-        if re.fullmatch(f"(?:{_NUMBER})(?:[eE][-+]?[0-9]{{1,2}})?", text):
-            return float(text)
-        if re.fullmatch(f"(?:{_PART})+", text):
-            total_ms = sum(float(n) * _UNITS_MS[unit] for n, unit in re.findall(_PART, text))
-            # Without rounding, 1.1 hours would be 3960.0000000000005 seconds.
-            return round(total_ms / 1000, 9)
+        if (seconds := parse_text(duration)) is not None:
+            return seconds
     elif hasattr(duration, "__float__"):
         return float(duration)
+    # A method may have stored this text, so the replay of an old log depends on it.
     message = (
         f"{name} must be a number of seconds, a timedelta, or text such as '250ms', '10s', "
         f"'1h30m' or '2d', not {duration!r:.60}"

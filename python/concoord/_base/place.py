@@ -8,10 +8,7 @@ from __future__ import annotations
 
 import os
 
-_FOLDER_STARTS = (".", "/", "~")
-
-_INVISIBLE = "\ufeff\u200b"
-"""A byte order mark and a space without width, which editors and web pages put around a text."""
+from concoord._concoord import check_path, names_folder
 
 _BOOT_PREFIXES = ("--boot=", "-b=", "-b")
 
@@ -19,21 +16,13 @@ _BOOT_PREFIXES = ("--boot=", "-b=", "-b")
 def folder_in(place: str | os.PathLike[str]) -> str | None:
     """Return the path of the folder that a place names, or `None` if the place has addresses.
 
-    The path is trimmed, unless a folder with the untrimmed name exists.
+    Raise `ValueError` for a path with quotes or blanks around it.
     """
-    given = os.fsdecode(place)
-    text = trimmed(given)
-    if isinstance(place, str) and not text.startswith(_FOLDER_STARTS):
+    if isinstance(place, str) and not names_folder(place):
         return None
-    is_exact = not text or os.path.isdir(os.path.expanduser(given))  # noqa: PTH111, PTH112 - `pathlib` loads slowly
-    return given if is_exact else text
-
-
-def trimmed(text: str) -> str:
-    """Remove blanks, line ends and one pair of quotes, as `concoord_os::unquoted` does."""
-    text = text.strip().strip(_INVISIBLE).strip()
-    is_quoted = len(text) > 1 and text[0] == text[-1] and text[0] in "\"'"
-    return text[1:-1] if is_quoted else text
+    path = os.fsdecode(place)
+    check_path(path)
+    return path
 
 
 def is_bare_name(text: str) -> bool:
@@ -82,5 +71,9 @@ class BootOption:
 
     def may_be_folder(self) -> bool:
         """Return whether the value names a folder, or may be a mistyped name of a folder."""
-        text = trimmed(self.value)
-        return folder_in(self.value) is not None or is_bare_name(text) or is_relative_path(text)
+        try:
+            folder = folder_in(self.value)
+        except ValueError:
+            # The command itself refuses this value.
+            return False
+        return folder is not None or is_bare_name(self.value) or is_relative_path(self.value)
