@@ -699,16 +699,6 @@ impl Client {
         builtin::declarations().get(&self.object.class)
     }
 
-    /// Returns whether the object is built in. Unlike `declaration`, this also covers the default
-    /// class of `concoord.connect`.
-    fn is_built_in(&self) -> bool {
-        let class = match self.described_class.get() {
-            Some(described) if self.object.class.is_empty() => described,
-            _ => &self.object.class,
-        };
-        builtin::declarations().get(class).is_some()
-    }
-
     fn argument_name(&self, method: &Bound<'_, PyString>, index: usize) -> Option<String> {
         let proxy = self.proxy.as_ref()?;
         let module = method.py().import("concoord._client.proxy").ok()?;

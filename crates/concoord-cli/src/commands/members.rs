@@ -168,6 +168,7 @@ fn to_text(view: &View, answers: &[Answered<'_>]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::exit::Exit;
 
     #[test]
     fn member_is_named_by_address_or_id() {
