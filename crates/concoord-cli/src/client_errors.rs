@@ -16,12 +16,15 @@ impl From<Error> for Failure {
             Error::Bootstrap(_) | Error::Encode(_) | Error::TooLarge { .. } => Exit::Usage,
             Error::Unreachable { .. } => Exit::Unreachable,
             Error::Lost { .. } => Exit::Lost,
-            Error::TimedOut { .. } if error.is_overloaded() => Exit::NotReady,
+            Error::Overloaded { .. } => Exit::NotReady,
             Error::TimedOut { .. } | Error::SessionExpired | Error::Interrupted => Exit::Unknown,
             Error::Raised(exception) if is_quota_error(exception) => Exit::Refused,
             Error::Raised(_) => Exit::Raised,
-            Error::Refused(_) | Error::Denied(_) | Error::Refusal(_) => Exit::Refused,
+            Error::Refused(_) | Error::FolderGone(_) | Error::Denied(_) | Error::Refusal(_) => {
+                Exit::Refused
+            }
             Error::Decode(_) | Error::Closed => Exit::Failed,
+            _ => Exit::Failed,
         };
         let message = if let Error::Raised(exception) = &error {
             let effect = if exception.is_partly_run() { PARTLY_RUN } else { "" };

@@ -206,15 +206,17 @@ impl Problem {
             Error::TooLarge { .. } => ProblemKind::TooLarge,
             Error::Decode(_) => ProblemKind::ResultLost,
             Error::Closed | Error::Lost { .. } => ProblemKind::SessionEnded,
-            Error::Bootstrap(_) | Error::Unreachable { .. } | Error::Refused(_) => {
-                ProblemKind::Unavailable
-            }
-            Error::TimedOut { .. } if error.is_overloaded() => {
+            Error::Bootstrap(_)
+            | Error::Unreachable { .. }
+            | Error::Refused(_)
+            | Error::FolderGone(_) => ProblemKind::Unavailable,
+            Error::Overloaded { .. } => {
                 return ProblemKind::Overloaded.with(error).with_header("retry-after", "1");
             }
             Error::TimedOut { .. } | Error::SessionExpired | Error::Interrupted => {
                 ProblemKind::UnknownOutcome
             }
+            _ => ProblemKind::UnknownOutcome,
         };
         kind.with(error)
     }

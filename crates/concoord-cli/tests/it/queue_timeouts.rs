@@ -35,7 +35,7 @@ fn items_of_calls_that_time_out_arrive_once_and_in_order() {
         let timeout = Duration::from_micros(item.cast_unsigned() * 7 % 500);
         match call(&client, queue, "get", vec![], timeout) {
             Ok(item) => got.push(item),
-            Err(Error::TimedOut { .. }) => timeouts += 1,
+            Err(Error::TimedOut { .. } | Error::Overloaded { .. }) => timeouts += 1,
             Err(error) => panic!("{error}"),
         }
     }

@@ -169,11 +169,17 @@ fn configured_source_of_keys_that_fails_ends_the_search_with_its_error() {
         "config",
         "\u{feff}[profile half]\r\naws_access_key_id = H\r\n\
          [profile fails]\r\ncredential_process = sh -c \"echo locked >&2; exit 3\"\r\n\
-         [profile empty]\r\n  region = eu-west-1\r\n\
+         [profile empty]\r\nregion = eu-west-1\r\n\
          [profile missing]\r\ncredential_process = /nowhere/program\r\n",
     );
     let (invalid, token) = (file("invalid", "[default\n"), file("token", "token"));
     let login = file("login", "[default]\nlogin_session = arn:aws:iam::1:user/ann\n");
+    let indented = file("indented", "[default]\n  region = cn-north-1\n");
+    let with_keys = [
+        ("AWS_CONFIG_FILE", &*indented),
+        ("AWS_ACCESS_KEY_ID", "I"),
+        ("AWS_SECRET_ACCESS_KEY", "s"),
+    ];
     let aws = with_agent();
     let url = format!("http://{}", aws.address);
     let wrong_agent = format!("{url}/wrong");
@@ -188,7 +194,8 @@ fn configured_source_of_keys_that_fails_ends_the_search_with_its_error() {
     for (variables, expected) in [
         (&[("AWS_ACCESS_KEY_ID", "ID")][..], "but AWS_SECRET_ACCESS_KEY is not"),
         (&[("XDG_CONFIG_HOME", home)], "CONFIG: store the secret key"),
-        (&[("AWS_CONFIG_FILE", &invalid)], "the AWS profile gives no AWS keys: failed to parse"),
+        (&[("AWS_CONFIG_FILE", &invalid)], "on line 1: invalid section header"),
+        (&with_keys, "gives no AWS keys: invalid AWS shared configuration on line 2"),
         (&[("AWS_PROFILE", "typo")], "AWS_PROFILE names typo, which does not exist"),
         (&[("AWS_PROFILE", "half")], "half lacks aws_secret_access_key"),
         (&[("AWS_PROFILE", "empty")], "empty has none. To use the role of this host"),

@@ -24,7 +24,7 @@ pub(crate) fn to_exception(py: Python<'_>, error: &Error) -> PyErr {
         Error::Bootstrap(_) => "BootstrapError",
         Error::Unreachable { .. } => "UnreachableError",
         Error::Lost { .. } => "LockLost",
-        Error::TimedOut { .. } if error.is_overloaded() => "OverloadedError",
+        Error::Overloaded { .. } => "OverloadedError",
         Error::TimedOut { .. } | Error::Interrupted => "CallTimeoutError",
         Error::SessionExpired | Error::Refusal(Refusal::SessionExpired) => "SessionExpiredError",
         Error::Refusal(Refusal::NoSuchMethod { .. }) => "NoSuchMethodError",
@@ -33,10 +33,11 @@ pub(crate) fn to_exception(py: Python<'_>, error: &Error) -> PyErr {
         Error::Refusal(Refusal::ObjectCrashed) => "ObjectCrashedError",
         Error::Refusal(Refusal::TooLarge { .. }) | Error::TooLarge { .. } => "TooLargeError",
         Error::Refusal(Refusal::Denied(_)) | Error::Denied(_) => "AccessDeniedError",
-        Error::Refused(_) if error.is_folder_gone() => "FolderError",
+        Error::FolderGone(_) => "FolderError",
         Error::Refusal(_) | Error::Refused(_) => "RefusedError",
         Error::Decode(_) => "ConcoordError",
         Error::Closed => "ClosedError",
+        _ => "ConcoordError",
     };
     let class = py.import("concoord.exception").and_then(|module| module.getattr(name));
     match class.and_then(|class| Ok(class.cast_into::<PyType>()?)) {

@@ -13,14 +13,13 @@ use super::exit;
 /// folder was deleted or replaced. Returns the text of that error.
 #[pyfunction]
 #[pyo3(signature = (address, folder, /))]
-#[expect(clippy::needless_pass_by_value, reason = "PyO3 converts only to an owned path")]
 pub(crate) fn fail_clients_of_folder(
     py: Python<'_>,
     address: &str,
     folder: PathBuf,
 ) -> PyResult<String> {
     let address = address.parse()?;
-    let error = Error::folder_gone(&folder);
+    let error = Error::FolderGone(folder);
     let clients = exit::clients();
     py.detach(|| clients.into_iter().for_each(|client| client.fail_if_at(address, &error)));
     Ok(error.to_string())

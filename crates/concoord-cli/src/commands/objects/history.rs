@@ -107,6 +107,7 @@ const fn may_pass(error: &Error) -> bool {
         error,
         Error::Unreachable { .. }
             | Error::TimedOut { .. }
+            | Error::Overloaded { .. }
             | Error::SessionExpired
             | Error::Refusal(Refusal::TooManyCalls)
     )
