@@ -66,8 +66,6 @@ pub(crate) struct Client {
     #[pyo3(get)]
     timeout: f64,
     pub(crate) object: ObjectName,
-    /// The cluster's default class, if `object` names no class and the replicas have described it.
-    described_class: OnceLock<String>,
     guard: Option<Guard>,
     creation: Option<Creation>,
     /// The number that identifies the caller to the cluster, if the caller is not the calling
@@ -432,9 +430,6 @@ impl Client {
         check_client_is_allowed(py)?;
         let interface = py.detach(|| self.client.interface());
         let interface = interface.map_err(|error| to_exception(py, &error))?;
-        if self.object.class.is_empty() {
-            self.described_class.get_or_init(|| interface.class.clone());
-        }
         Ok(interface::to_python(&interface))
     }
 
@@ -532,7 +527,6 @@ impl Client {
             bootstrap,
             timeout,
             object: ObjectName { class, name: name.into() },
-            described_class: OnceLock::new(),
             guard: None,
             creation: None,
             thread: None,
@@ -664,7 +658,6 @@ impl Client {
             bootstrap: self.bootstrap.clone(),
             timeout: self.timeout,
             object: self.object.clone(),
-            described_class: self.described_class.clone(),
             guard: self.guard.clone(),
             creation: self.creation.clone(),
             thread: self.thread,
