@@ -99,7 +99,8 @@ def test_key_from_the_command_finds_its_row(keys):
     keys.store("\t\n", 'say "hi"', b"i\xb7\x1d", dt.timedelta(-1), (Color.RED, -math.inf, NOON))
     for line in keys.cluster.ask("objects", "find", "Key.by_key").splitlines()[1:]:
         name, printed = line.split(maxsplit=1)
-        key = json.loads(printed) if printed.startswith('"') else printed
+        # The first two keys are strings, which are typed without their quotes.
+        key = json.loads(printed) if name in "01" else printed
         found = keys.cluster.ask("objects", "find", "Key.by_key", key, "--json")
         assert [it["name"] for it in json.loads(found)] == [name]
 
