@@ -12,7 +12,7 @@
 
 mod cli;
 mod client;
-mod format1;
+mod old_versions;
 
 use pyo3::prelude::*;
 
@@ -47,7 +47,7 @@ mod _concoord {
     #[pymodule_export]
     use super::client::unsent_calls::UnsentCalls;
     #[pymodule_export]
-    use super::format1::convert_old_object;
+    use super::old_versions::convert_old_object;
 
     /// Returns the ids of the processes that a thread has started, and of their descendants.
     #[pyfunction]

@@ -67,14 +67,11 @@ mod access;
 mod archiver;
 mod fail_point;
 mod history;
-mod old_versions;
 mod task;
 
 // The hidden items are for the command `concoord` and for tests. They may change in any release.
 #[doc(hidden)]
 pub mod date;
-#[doc(hidden)]
-pub mod format1;
 #[doc(hidden)]
 pub mod hosting;
 #[doc(hidden)]
@@ -83,6 +80,8 @@ pub mod net;
 pub mod node;
 #[doc(hidden)]
 pub mod observe;
+#[doc(hidden)]
+pub mod old_versions;
 #[doc(hidden)]
 mod retention_clock;
 pub mod storage;

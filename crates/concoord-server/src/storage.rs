@@ -131,7 +131,7 @@ impl Storage {
     ) -> Result<(Self, Option<Recovered>), StorageError> {
         #[cfg(feature = "failpoints")]
         set_up_fail_points();
-        crate::format1::refuse_folder(folder)?;
+        crate::old_versions::format1::refuse_folder(folder)?;
         let folder = Arc::new(DataFolder::open(folder)?);
         let mut identity = folder.identify(&owner)?;
         folder.resume_discard(identity.used)?;

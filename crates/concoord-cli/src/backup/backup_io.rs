@@ -112,7 +112,7 @@ fn receive(stream: File) -> io::Result<File> {
     stream.read_to_end(&mut start)?;
     copy.write_all(&start)?;
     let size = snapshot_file::read_size(&mut start.as_slice()).ok();
-    if let Some(size) = size.or_else(|| concoord_server::format1::size(&start)) {
+    if let Some(size) = size.or_else(|| concoord_server::old_versions::format1::size(&start)) {
         // One more byte shows whether the stream is too long.
         let limit = size.saturating_add(Signature::BYTES + 1);
         stream.set_limit(limit.saturating_sub(start.len() as u64));

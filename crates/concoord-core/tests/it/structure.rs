@@ -67,7 +67,6 @@ const SELECTING_BY_VERSION: [(&str, &[&str]); 2] = [
     (
         "concoord-server",
         &[
-            "format1/old_machine.rs",
             "hosting/worker_switch/attempt.rs",
             "hosting/worker_switch.rs",
             "net/snapshot_bytes.rs",

@@ -99,12 +99,11 @@ pub fn runtime() -> io::Result<LocalRuntime> {
 /// Outside a [`LocalRuntime`] or `LocalSet`. [`runtime`] creates a suitable runtime.
 pub async fn run(
     listener: impl Into<Option<TcpListener>>,
-    config: impl Into<ReplicaConfig>,
+    config: ReplicaConfig,
     serving: impl FnOnce(),
     shutdown: impl Future<Output = ()>,
 ) -> Result<String, RunError> {
     let (disk, unlocked) = Disk::new();
-    let config = config.into();
     let close_timeout = if config.stays_alone { FOLDER_CLOSE_TIMEOUT } else { CLOSE_TIMEOUT };
     let running = run_boxed(listener.into(), config, Box::new(serving), Box::pin(shutdown), disk);
     let reason = running.await;

@@ -12,7 +12,7 @@ use concoord_protocol::message::SnapshotMetadata;
 use concoord_protocol::version::Version;
 use concoord_store::{Import, Store, View};
 
-use crate::format1;
+use crate::old_versions::format1;
 
 /// Maximum bytes of one read.
 const BUFFER_BYTES: usize = 1 << 20;

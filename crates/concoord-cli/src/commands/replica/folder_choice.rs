@@ -4,7 +4,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 
 use concoord_protocol::address::Address;
-use concoord_server::format1;
+use concoord_server::old_versions::format1;
 use concoord_server::storage::{is_unlocked, stored_class};
 
 use crate::exit::{Exit, Failure};
