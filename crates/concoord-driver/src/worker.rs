@@ -48,6 +48,7 @@ impl Worker {
         concoord_os::signal_on_parent_death(Signal::KILL)?;
         let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         socket.peer_addr()?;
+        IS_WORKER.store(true, Ordering::Relaxed);
         Ok(Self(Mutex::new(Some(socket))))
     }
 

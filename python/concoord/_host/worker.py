@@ -101,6 +101,7 @@ def _serve(worker: Worker) -> None:
     from concoord._host.code.installed import OPTION, Installed
     from concoord._host.code.renames import Renames
     from concoord._host.host import Host
+    from concoord._host.old_versions.durations import parse_by_version
     from concoord._host.runtime import breakpoints, determinism, logs, prints
 
     # Replicas must run a method alike, whether or not it is the first one to use a name.
@@ -116,6 +117,7 @@ def _serve(worker: Worker) -> None:
     rules.is_worker = True
     rules.current = rules.VERSION_1
     duration.needs_numbers = determinism.is_version_1
+    duration.parse_text = parse_by_version
     arguments = sys.argv[1:]
     options = OPTION, CONVERTING, RENEWING
     renames = Renames.parse([it for it in arguments if not it.startswith(options)])
