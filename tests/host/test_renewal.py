@@ -1,5 +1,6 @@
 """The leader gives the ready-made classes the source of its release, and touches no other class."""
 
+import contextlib
 import os
 import shutil
 from pathlib import Path
@@ -30,6 +31,10 @@ class Diary:
 DIARY_2 = f"{DIARY}\n    def edition(self):\n        return 2\n"
 
 
+def limiter_of(cluster):
+    return contextlib.closing(RateLimiter(cluster.bootstrap, name="api", rate=1, per="1w", burst=5))
+
+
 @pytest.fixture
 def earlier_release(tmp_path):
     """A folder with a copy of the package, in which `RateLimiter` lacks the method `remaining`."""
@@ -56,7 +61,7 @@ def cluster(tmp_path, monkeypatch, earlier_release, size):
         (tmp_path / "diary.py").write_text(DIARY_2)
         earlier = [cluster.program[0], "-m", "concoord"]
         cluster.ask("upgrade", "diary.Diary", program=earlier)
-        with RateLimiter(cluster.bootstrap, name="api", rate=5, per="1w") as limiter:
+        with limiter_of(cluster) as limiter:
             limiter.acquire("ada")
             with pytest.raises(NoSuchMethodError):
                 limiter.remaining("ada")
@@ -65,7 +70,7 @@ def cluster(tmp_path, monkeypatch, earlier_release, size):
 
 
 def check_renewed(cluster):
-    with RateLimiter(cluster.bootstrap, name="api", rate=5, per="1w") as limiter:
+    with limiter_of(cluster) as limiter:
         assert limiter.remaining("ada") == 4
     cluster.ask("classes", "--write", code := cluster.folder / "code")
     assert (code / LIMITER).read_text() == (PACKAGE.parent / LIMITER).read_text()

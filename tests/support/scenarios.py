@@ -379,7 +379,9 @@ class Workers(contextlib.ExitStack):
             return frames.start_as_a_replica_does(command, env, **options, **quiet)
 
         classes = (*CLASSES, INDEXED, EXPLICIT) if last > 2 else CLASSES
-        worker = WorkerProcess(*classes, version=first, cached_objects=self._cached_objects, start=start)
+        worker = WorkerProcess(
+            *classes, version=first, cached_objects=self._cached_objects, start=start
+        )
         assert worker.loaded[0] == "loaded", worker.loaded
         worker.is_of_2_1 = self._is_of_2_1
         return worker

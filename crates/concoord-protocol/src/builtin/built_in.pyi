@@ -6,9 +6,9 @@ For type checkers, proxies inherit from these classes: a `concoord.proxy.Counter
 # ruff: noqa: PYI029 - replicas read `__str__` and `__repr__` here
 
 from collections.abc import Callable, Iterator
-from typing import Any, Generic, Literal, overload
+from typing import Any, Generic, Literal, Never, overload
 
-from typing_extensions import Never, TypeVar
+from typing_extensions import TypeVar
 
 from concoord._base.duration import Duration
 

@@ -1,8 +1,8 @@
 """Compares a cluster's copy of the ready-made classes, such as `Jobs`, with this release.
 
-If they differ, a worker that `is_renewing` loads the stored code with the files of this release, and
-the leader installs the result.
-`concoord-core/src/replica/base/renewal.rs` describes that *renewal*.
+If they differ, a worker that `is_renewing` loads the stored code with the files of this release,
+and the leader installs the result. `concoord-core/src/replica/base/renewal.rs` describes that
+*renewal*.
 """
 
 from __future__ import annotations
