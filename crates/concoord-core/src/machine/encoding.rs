@@ -30,6 +30,11 @@ impl Snapshot {
     /// If this version can't decode the state.
     pub fn summary(&self) -> Result<SnapshotSummary, RestoreError> {
         Versions::SUPPORTED.check(self.version())?;
+        self.own_summary()
+    }
+
+    /// Like [`Snapshot::summary`], for a state that this replica has encoded, and whose version it thus knows.
+    pub(crate) fn own_summary(&self) -> Result<SnapshotSummary, RestoreError> {
         // The summary does not depend on the default class.
         let CapturedState { state, sessions, .. } = CapturedState::decode(&self.state, "")?;
         Ok(SnapshotSummary {

@@ -679,7 +679,7 @@ impl Snapshots {
     /// The store has opened a view. Gives it to the clients and the peers that wait.
     pub(crate) fn handle_view(&mut self, snapshot: Snapshot, parts: &mut Capturing<'_>) {
         self.is_opening = false;
-        let summary = snapshot.summary().expect("this replica has encoded the state");
+        let summary = snapshot.own_summary().expect("this replica has encoded the state");
         // The calls that wait for an upgrade would be lost in a backup.
         if summary.is_paused {
             for backup in self.backups.iter_mut().filter(|backup| backup.index > 0) {

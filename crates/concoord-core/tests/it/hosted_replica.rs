@@ -180,13 +180,14 @@ impl Harness {
         self.step(Event::Message(ReplicaId(2), PeerMessage::Forward(vec![command])));
     }
 
-    /// Makes calls of 1 MiB in these sessions, more than the worker may have open. Returns how
-    /// many.
+    /// Makes calls of 1 MiB in these sessions, more than the worker may have open. The gate has
+    /// room for the rest, and for a few further ones. Returns how many.
     fn fill(&mut self, sessions: usize) -> usize {
-        let calls = 3 * UNFINISHED_BYTES_MAX / 2 / MIB;
+        let calls = 5 * UNFINISHED_BYTES_MAX / 4 / MIB;
         for call in 0..calls {
             self.call(call % sessions, (call % sessions) as u64 + 1, "append", MIB);
         }
+        assert!(!self.answers.iter().any(|(_, answer)| matches!(answer, Answer::Busy { .. })));
         let given = self.open_bytes();
         assert!((MIB..=UNFINISHED_BYTES_MAX + MIB).contains(&given), "{given}");
         calls

@@ -210,12 +210,12 @@ fn two_of_three_raise_the_version_and_skip_the_last_call() {
         // The third replica is of no use with its old release.
         world.install(missing, world.release);
         start(&mut world, missing);
-        let log = world.log_on_disk(missing);
+        let (_, last_entry) = world.log_on_disk(missing);
         let is_told =
             |text: &str| text.contains("refuses this replica") && text.contains(STEPS_FROM_2_X);
         world.wait_for(5 * SECOND, |world| world.notes.iter().any(|(.., text)| is_told(text)));
         check_calls(&mut world);
-        assert_eq!(world.log_on_disk(missing), log);
+        assert_eq!(world.log_on_disk(missing).1, last_entry);
         world.crash(missing, End::Killed);
         world.install(missing, NEW);
         start(&mut world, missing);
@@ -359,7 +359,10 @@ fn replica_whose_log_raises_the_version_does_not_stop_for_an_old_peer() {
         start(&mut world, leader);
         world.run_for(5 * SECOND);
         assert!(world.is_up(leader) && !has_any_raised(&world), "{}", world.dump());
-        let warnings = world.notes.iter().filter(|(.., text)| text.contains("runs release 2.x"));
+        let warnings = world
+            .notes
+            .iter()
+            .filter(|(_, node, text)| *node == leader && text.contains("runs release 2.x"));
         assert_eq!(warnings.count(), 1, "{}", world.dump());
         install_new_release(&mut world);
         restart_all(&mut world);

@@ -141,7 +141,7 @@ pub(crate) fn all(rows: &[&[&'static str]]) -> Vec<&'static str> {
 /// Lets some clusters move to the next release, and some
 /// workers crash or fail at checkpoints.
 pub(crate) fn vary_checkpoints(world: &mut World) {
-    if world.random.below(6) < 2 {
+    if matches!(world.random.below(6), 1 | 2) {
         world.first_release = Some(world.release);
         world.release = NEXT_RELEASE;
     }

@@ -7,10 +7,13 @@ use std::sync::Arc;
 
 use concoord_core::replica::Event;
 use concoord_protocol::code::Code;
+use concoord_store::Tables;
 
+use super::process::{LoadError, Process};
 use super::supervisor::Host;
-use super::{LoadError, Worker};
+use crate::hosting::record_service::WorkerTables;
 use crate::node::config::WorkerSpec;
+use crate::storage::SharedStore;
 
 /// The argument of a worker that replaces the stored files of ready-made classes by its own.
 const RENEWING: &str = "--renewing";
@@ -35,7 +38,8 @@ pub(super) async fn check(host: Rc<Host>) {
 async fn renewed_code(host: &Host, command: &[OsString]) -> Result<Code, LoadError> {
     let command = [command, &[RENEWING.into()]].concat();
     let spec = WorkerSpec { commands: vec![command], ..host.spec.clone() };
-    let mut code = Worker::inspect_stored(&spec, &host.code).await?;
+    let tables = WorkerTables::new(SharedStore::detached(), Tables::new());
+    let (_, mut code) = Process::start_with_any_packages(&spec, &host.code, &tables).await?;
     code.fingerprint = code.fingerprint.with_rule(host.code.fingerprint.package_rule());
     Ok(code)
 }
