@@ -10,10 +10,12 @@ from support.cluster import DURABLE, NEVER_ALONE, Cluster
 
 import concoord
 from concoord.exception import NoSuchMethodError
+from concoord.proxy.jobs import Jobs
 from concoord.proxy.ratelimiter import RateLimiter
 
 PACKAGE = Path(concoord.__file__).parent
 LIMITER = "concoord/object/ratelimiter.py"
+NEW_METHODS = {LIMITER: "remaining", "concoord/object/jobs.py": "admit_worker"}
 
 DIARY = """
 class Diary:
@@ -23,6 +25,9 @@ class Diary:
     def count(self):
         self.opened = True
         return self.migrations
+
+    def scribble(self):
+        self.pages = (page for page in ())
 
     def __concoord_migrate__(self):
         self.migrations += 1
@@ -37,14 +42,15 @@ def limiter_of(cluster):
 
 @pytest.fixture
 def earlier_release(tmp_path):
-    """A folder with a copy of the package, in which `RateLimiter` lacks the method `remaining`."""
+    """A folder with a copy of the package, which lacks the `NEW_METHODS`."""
     root = tmp_path / "earlier"
-    caches = shutil.ignore_patterns("ratelimiter.*.pyc")
+    caches = shutil.ignore_patterns("ratelimiter.*.pyc", "jobs.*.pyc")
     shutil.copytree(PACKAGE, root / "concoord", copy_function=os.symlink, ignore=caches)
-    source = (root / LIMITER).read_text()
-    assert "def remaining(" in source
-    (root / LIMITER).unlink()
-    (root / LIMITER).write_text(source.replace("def remaining(", "def _remaining("))
+    for file, method in NEW_METHODS.items():
+        source = (root / file).read_text()
+        assert f"def {method}(" in source
+        (root / file).unlink()
+        (root / file).write_text(source.replace(f"def {method}(", f"def _{method}("))
     return root
 
 
@@ -53,7 +59,8 @@ def cluster(tmp_path, monkeypatch, earlier_release, size):
     """Replicas of the earlier release. A user's upgrade has migrated the diary once."""
     monkeypatch.setenv("CONCOORD_KEY_FILE", str(tmp_path / "key"))
     (tmp_path / "diary.py").write_text(DIARY)
-    classes = "-odiary.Diary", "-oconcoord.object.ratelimiter.RateLimiter"
+    own = "ratelimiter.RateLimiter", "jobs.Jobs"
+    classes = "-odiary.Diary", *(f"-oconcoord.object.{it}" for it in own)
     with Cluster(tmp_path, DURABLE, NEVER_ALONE, *classes, size=size) as cluster:
         cluster.environment["PYTHONPATH"] = str(earlier_release)
         cluster.serve(range(size))
@@ -106,3 +113,21 @@ def test_restored_backup_of_the_earlier_release_is_renewed(cluster):
     cluster.ask("restore", "backup", "--replace")
     check_renewed(cluster)
     assert cluster.ask("call", "count") == "1\n"
+
+
+@pytest.mark.parametrize("size", [1])
+def test_object_that_cannot_be_saved_delays_the_renewal_and_stops_no_call(cluster):
+    cluster.ask("call", "scribble")
+    cluster.restart()
+    assert "still have the source of another release" in cluster.log(0)
+    assert cluster.ask("call", "count") == "1\n"
+    with Jobs(cluster.bootstrap) as jobs:
+        handle = jobs.task(name="task")(lambda job: 7).start()
+        with pytest.raises(NoSuchMethodError, match="could not update the class Jobs"):
+            jobs.run_forever()
+
+        cluster.ask("objects", "edit", "Diary", "", "pages:=null")
+        cluster.restart()
+        check_renewed(cluster)
+        with jobs.worker():
+            assert handle.result() == 7

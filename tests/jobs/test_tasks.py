@@ -204,9 +204,9 @@ def test_renamed_step_keeps_its_key_and_survives_a_rollback(jobs, local):
     assert (handle.result(), len(keys), len(set(keys))) == (None, 4, 1)
 
 
-def test_function_that_takes_former_name_gets_it(jobs):
+def test_former_name_is_no_argument_of_a_function_that_takes_any_keyword(jobs):
     task = deploy(jobs, lambda job: job.step("a", lambda **given: given, former_name="Ada"))
-    assert task.start().result() == {"former_name": "Ada"}
+    assert task.start().result() == {}
 
 
 def test_sleep_inside_a_step_gets_a_warning(jobs):

@@ -7,7 +7,6 @@ import functools
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 
 from concoord._base.duration import Duration, to_seconds
-from concoord._base.interface import signature_of
 from concoord._client.blocking import finish
 from concoord._jobs import branches, races
 from concoord._jobs.lease import JobLease
@@ -105,8 +104,7 @@ class BaseJob:
         kwargs: dict[str, Any],
         retries: Retries | None = None,
     ) -> Pending:
-        is_option = "former_name" in kwargs and not _takes_former_name(function)
-        former_name = kwargs.pop("former_name") if is_option else None
+        former_name = kwargs.pop("former_name", None)
         call = functools.partial(function, *args, **kwargs)
         if retries:
             return retries.step(self._run, name, former_name, call)
@@ -195,7 +193,7 @@ class Job(BaseJob):
             *args: The positional arguments of the function.
             **kwargs: The keyword arguments of the function, and the following option.
             former_name: The earlier name of a renamed step, under which older jobs have stored its
-                outcome. If the function itself takes this keyword, the function gets it.
+                outcome. The function never gets this keyword.
 
         Returns:
             The result of the function.
@@ -570,18 +568,6 @@ def _unpack(ending: Ending) -> Any:
 
 def _retries(attempts: int, backoff: Duration, max_backoff: Duration) -> Retries:
     return Retries(attempts, to_seconds("backoff", backoff), to_seconds("max_backoff", max_backoff))
-
-
-def _takes_former_name(function: Any) -> bool:
-    """Return whether a step's function has a parameter that accepts `former_name=`.
-
-    Such a function gets the keyword, because release 2.1 passed all keywords on to the function.
-    """
-    try:
-        signature_of(function).bind_partial(former_name=None)
-    except (TypeError, ValueError):
-        return function is dict  # which has no signature
-    return True
 
 
 def _seconds(name: str, duration: Duration, units: dict[str, float]) -> float:

@@ -32,7 +32,7 @@ from concoord._jobs.lease import PASSING, RETRY_SECONDS, JobLease, Phase, log
 from concoord._jobs.scheduler import LoopScheduler
 from concoord._jobs.shared_stores import SharedStores
 from concoord._jobs.threads import Threads
-from concoord.exception import ClosedError, ConcoordError
+from concoord.exception import ClosedError, ConcoordError, NoSuchMethodError
 from concoord.object._jobterms import COUNT_MAX, check_number, time_limit
 
 if TYPE_CHECKING:
@@ -196,16 +196,15 @@ class Worker:
 
     async def _take_forever(self) -> None:
         policies = {name: task.offer() for name, task in self._tasks.items()}
-        is_unsure = may_store = False
+        is_unsure = is_admitted = False
         while True:
             while (room := self._room()) <= 0:
                 self._has_room.clear()
                 await self._has_room.wait()
             try:
-                if not may_store:
-                    # A worker whose access token lacks this right would run steps, and lose their
-                    # outcomes. So it first stores no step of no job, and stops if that is refused.
-                    may_store = await call(self._client, "store", ("", 0, [], []), {})
+                if not is_admitted:
+                    await self._seek_admission()
+                    is_admitted = True
                 if is_unsure:
                     await self._keep_only_running()
                     is_unsure = False
@@ -216,6 +215,16 @@ class Worker:
                 await asyncio.sleep(RETRY_SECONDS)
             for each in taken:
                 self._begin(each)
+
+    async def _seek_admission(self) -> None:
+        """Raise an error if this worker could take jobs, but not store the outcomes of steps."""
+        try:
+            await call(self._client, "admit_worker", (), {})
+        except NoSuchMethodError:
+            raise NoSuchMethodError(
+                "the replicas could not update the class Jobs of an earlier release, so this "
+                "worker takes no jobs. Their log names the cause. Remove it, and restart them"
+            ) from None
 
     async def _call(self, method: str, *args: Any) -> Any:
         return await call(self._client, method, (self._name, *args), {})

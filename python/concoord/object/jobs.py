@@ -330,6 +330,9 @@ class Jobs:
         """For workers: return the tokens of the jobs that they still hold."""
         return list(_jobs_of(worker))
 
+    def admit_worker(self) -> None:
+        """For workers: do nothing. The call fails if a token or an old class is unfit for work."""
+
     @concoord.atomic
     def store(self, id: str, token: int, steps: list[Any], warnings: list[str]) -> bool:
         """For workers: store how steps have ended. Return False if the token is no longer valid."""

@@ -706,7 +706,7 @@ fn object(options: &Options, class: String, classes: &[String], python: PathBuf)
     worker.packages = options.packages;
     worker.slow_call = options.slow_call.unwrap_or(worker.slow_call);
     worker.apply_timeout = options.apply_timeout.unwrap_or(worker.apply_timeout);
-    worker.is_renewed = options.forgetful;
+    worker.is_forgetful = options.forgetful;
     if options.alone
         && let Some(console) = std::env::var_os(CONSOLE_VARIABLE)
     {

@@ -112,7 +112,7 @@ fn replica_process() {
         classes: vec![scratch.into()],
         packages: None,
         cache: CacheLimit::default(),
-        is_renewed: false,
+        is_forgetful: false,
         spool_folder: None,
         breakpoint_lock: None,
         commands: vec![fake_worker::command("fake_worker")],

@@ -23,7 +23,7 @@ fn start_with_limit(scratch: &Path, bootstrap: &[&Running], apply_timeout: Durat
         classes: vec![scratch.to_str().unwrap().into()],
         packages: None,
         cache: CacheLimit::default(),
-        is_renewed: false,
+        is_forgetful: false,
         spool_folder: None,
         breakpoint_lock: None,
         commands: vec![fake_worker::command("fake_worker")],

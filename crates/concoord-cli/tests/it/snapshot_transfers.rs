@@ -77,7 +77,7 @@ fn fake_object(scratch: &Path) -> impl FnOnce() -> ObjectSpec + Send + 'static {
         classes: vec![scratch.to_str().unwrap().into()],
         packages: None,
         cache: CacheLimit::default(),
-        is_renewed: false,
+        is_forgetful: false,
         spool_folder: None,
         breakpoint_lock: None,
         commands: vec![fake_worker::command("fake_worker")],

@@ -221,7 +221,8 @@ pub enum Event {
     ReadyMadeChecked {
         /// The loaded code.
         code: Arc<Code>,
-        /// The same code with the ready-made classes of this release; `None` if it has them already.
+        /// The same code with the ready-made classes of this release; `None` if it has them already, or
+        /// does not load with them.
         renewed: Option<Arc<Code>>,
     },
     /// No Python of this host can load the new code of this conversion, for this reason.

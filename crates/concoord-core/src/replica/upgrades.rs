@@ -382,13 +382,17 @@ impl Preparation {
                 Some(Ok(())) | None => {}
             }
         }
-        if let Some(address) = awaited {
+        let has_prepared =
+            |id| self.results.contains_key(&id) && self.inability_of(id, facts).is_none();
+        let prepared = view.voters_with_objects().filter(|it| has_prepared(it.id));
+        let is_majority = 2 * prepared.count() > view.voters_with_objects().count();
+        // All hosted calls wait for the whole migration of a renewal, so it waits for no slow member.
+        let is_enough = facts.is_renewing() && is_majority && has_prepared(facts.id());
+        if let Some(address) = awaited
+            && !is_enough
+        {
             return (facts.now() >= self.deadline).then_some(Err(UpgradeError::TimedOut(address)));
         }
-        let prepared = view.voters_with_objects().filter(|it| {
-            self.results.contains_key(&it.id) && self.inability_of(it.id, facts).is_none()
-        });
-        let is_majority = 2 * prepared.count() > view.voters_with_objects().count();
         Some(if is_majority {
             Ok(())
         } else if unable.is_empty() {

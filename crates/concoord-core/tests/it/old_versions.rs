@@ -10,6 +10,7 @@ use concoord_protocol::version::{STEPS_FROM_2_X, Versions};
 use concoord_protocol::view::Role;
 
 use crate::list::LIST;
+use crate::restore_faults::{parts, submit};
 use crate::sim::{
     SECOND, any_end, check_calls, cluster, for_seeds, recover_and_check, restart_all, seeds,
     shuffled,
@@ -190,6 +191,42 @@ fn calls_continue_while_the_renewal_fails_and_the_leader_tries_again() {
     }
 }
 
+/// Calls wait for the first attempt after a restore, so the long pause between failed attempts must end.
+#[test]
+fn restored_backup_is_renewed_at_once_after_many_failed_renewals() {
+    let mut world = old_cluster(1, 1);
+    assert_eq!(world.release, RELEASE_2_4);
+    let backup = world.save_backup();
+    install_new_release(&mut world);
+    world.failed_migrations_percent = 100;
+    restart_all(&mut world);
+    world.wait_for(600 * SECOND, |world| world.counts().get("renewal failed") == Some(&6));
+
+    world.failed_migrations_percent = 0;
+    let operator = world.client();
+    for part in parts(&backup, 1, 5_000) {
+        let call = submit(&mut world, operator, &part);
+        drop(world.wait_for_result(call));
+    }
+    world.wait_for(15 * SECOND, World::is_renewed);
+}
+
+#[test]
+fn renewal_waits_for_no_slow_follower() {
+    for seed in seeds(30) {
+        let mut world = old_cluster(seed, 3);
+        install_new_release(&mut world);
+        restart_all(&mut world);
+        world.wait_for(10 * SECOND, has_leader);
+        let slow = world.follower();
+        world.pause_worker(slow, true);
+        world.wait_for(15 * SECOND, World::is_renewed);
+        world.pause_worker(slow, false);
+        check_calls(&mut world);
+        recover_and_check(&mut world);
+    }
+}
+
 #[test]
 fn two_of_three_raise_the_version_and_skip_the_last_call() {
     for seed in seeds(30) {
@@ -362,7 +399,7 @@ fn replica_whose_log_raises_the_version_does_not_stop_for_an_old_peer() {
         let warnings = world
             .notes
             .iter()
-            .filter(|(_, node, text)| *node == leader && text.contains("runs release 2.x"));
+            .filter(|(node, _, text)| *node == leader && text.contains("runs release 2.x"));
         assert_eq!(warnings.count(), 1, "{}", world.dump());
         install_new_release(&mut world);
         restart_all(&mut world);

@@ -105,7 +105,7 @@ fn source_items() -> Vec<i64> {
 }
 
 /// Returns all parts of a restore that may replace data.
-fn parts(source: &Snapshot, id: u64, piece_bytes: usize) -> Vec<Part> {
+pub(crate) fn parts(source: &Snapshot, id: u64, piece_bytes: usize) -> Vec<Part> {
     let Content::Tables(view) = &source.content else { panic!("a backup has tables") };
     let mut parts = vec![Part::Begin { id, may_replace: true }];
     let upload = Upload { state: source.state.clone(), view, secret: [7; 32], piece_bytes };
@@ -195,7 +195,7 @@ fn add_short_client(world: &mut World) {
     }
 }
 
-fn submit(world: &mut World, client: ClientId, part: &Part) -> Submitted {
+pub(crate) fn submit(world: &mut World, client: ClientId, part: &Part) -> Submitted {
     world.submit(client, ObjectName::default(), RestoreAll.method(), part.to_arguments())
 }
 

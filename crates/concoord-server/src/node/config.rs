@@ -224,7 +224,7 @@ pub struct WorkerSpec {
     /// How much memory the objects may take that the store has as well.
     pub cache: CacheLimit,
     /// Whether to replace the process now and then, so that tests find state outside of the objects.
-    pub is_renewed: bool,
+    pub is_forgetful: bool,
     /// Where it may keep large records for a moment, in files without names.
     pub spool_folder: Option<PathBuf>,
     /// A file that the worker locks while it waits at a breakpoint. That time counts towards no limit.
@@ -264,7 +264,7 @@ impl WorkerSpec {
             apply_timeout: Duration::from_secs(30),
             slow_call: Duration::from_secs(1),
             cache: CacheLimit::for_memory(concoord_os::memory_limit()),
-            is_renewed: false,
+            is_forgetful: false,
             spool_folder: None,
             breakpoint_lock: None,
         }

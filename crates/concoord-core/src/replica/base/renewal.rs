@@ -14,7 +14,7 @@
 //! 2. The leader proposes that code as [`Command::Renew`], once the cluster has the version of the leader's
 //!    release. Until the command is applied, the leader logs no hosted call and confirms no read.
 //! 3. The command begins an upgrade (`upgrades`) whose pause begins at once. So no client's call runs with
-//!    the outdated source.
+//!    the outdated source. The leader commits as soon as it has prepared together with a majority.
 //!
 //! # Failures
 //!
@@ -63,7 +63,7 @@ enum Progress {
 impl Renewal {
     /// Records what a worker has found out about some code.
     pub(crate) fn record_check(&mut self, code: Arc<Code>, renewed: Option<Arc<Code>>) {
-        if code != self.checked {
+        if code != self.checked || renewed != self.renewed {
             *self = Self { checked: code, renewed, ..Self::default() };
         }
     }
@@ -74,6 +74,9 @@ impl Renewal {
         if self.code.as_ref().is_none_or(|known| !Arc::ptr_eq(known, code)) {
             self.progress = self.progress_of(code);
             self.code = Some(Arc::clone(code));
+            // Calls may wait for the first attempt, so the failures of earlier code must not delay it.
+            self.retry_at = Duration::ZERO;
+            self.retry_pause = Duration::ZERO;
         }
         let pending = machine.pending_upgrade().map(|it| it.options.direction);
         if self.progress != Progress::NotNeeded && pending == Some(Direction::Renewal) {

@@ -87,7 +87,7 @@ pub(super) struct Process {
     pub(super) warnings: Vec<String>,
     pub(super) platform: Platform,
     /// The command of this process, if its release has other ready-made classes than the loaded code.
-    pub(super) outdated_for: Option<Vec<OsString>>,
+    pub(super) command_for_renewal: Option<Vec<OsString>>,
     /// Tasks that copy standard output and standard error to the log.
     logs: [Task; 2],
     /// Ends the thread that answers its reads of the store.
@@ -359,7 +359,7 @@ async fn start(
     };
     let reason = match answer {
         Ok(FromWorker::Loaded { code, warnings, platform, needs_renewal }) => {
-            process.outdated_for = needs_renewal.then(|| command.to_vec());
+            process.command_for_renewal = needs_renewal.then(|| command.to_vec());
             process.platform = platform;
             process.warnings = warnings;
             return Ok((process, code));
@@ -440,7 +440,7 @@ fn spawn(command: &[OsString], spool_folder: Option<&Path>) -> io::Result<Proces
         tail,
         warnings: Vec::new(),
         platform: Platform::default(),
-        outdated_for: None,
+        command_for_renewal: None,
         logs,
         records: None,
     })

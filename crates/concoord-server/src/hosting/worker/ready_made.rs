@@ -4,10 +4,12 @@
 use std::ffi::OsString;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use concoord_core::replica::Event;
 use concoord_protocol::code::Code;
 use concoord_store::Tables;
+use tokio::time::sleep;
 
 use super::process::{LoadError, Process};
 use super::supervisor::Host;
@@ -18,20 +20,28 @@ use crate::storage::SharedStore;
 /// The argument of a worker that replaces the stored files of ready-made classes by its own.
 const RENEWING: &str = "--renewing";
 
+/// The pause before the renewed code is loaded again, after a failure.
+const RETRY_PAUSE: Duration = Duration::from_mins(1);
+
 /// Posts [`Event::ReadyMadeChecked`] once a process has loaded the code.
 pub(super) async fn check(host: Rc<Host>) {
-    let mut renewed = None;
-    if let Some(command) = host.outdated_for.wait().await {
+    let post = |renewed| {
+        host.inbox.post(Event::ReadyMadeChecked { code: Arc::clone(&host.code), renewed });
+    };
+    let Some(command) = host.command_for_renewal.wait().await else { return post(None) };
+    loop {
         match renewed_code(&host, command).await {
-            Ok(code) => renewed = Some(Arc::new(code)),
+            Ok(code) => return post(Some(Arc::new(code))),
             Err(error) => tracing::error!(
-                "the cluster keeps the ready-made classes of another release, such as Jobs, since its \
-                 code does not load with those of this release. Correct the code, and install it with \
-                 `concoord upgrade`. The cause: {error}"
+                "the ready-made classes, such as Jobs, still have the source of another release, since \
+                 the cluster's code has not loaded with those of this release. This replica will try \
+                 again. The cause: {error}"
             ),
         }
+        // Calls must not wait for a renewal that may never come.
+        post(None);
+        sleep(RETRY_PAUSE).await;
     }
-    host.inbox.post(Event::ReadyMadeChecked { code: Arc::clone(&host.code), renewed });
 }
 
 /// Loads the stored files of the user together with the ready-made classes of this release.

@@ -69,12 +69,12 @@ pub(super) struct Host {
     /// Delivers the result of the last export.
     export_tx: Cell<Option<oneshot::Sender<Exported>>>,
     stored_checkpoints: Cell<u64>,
-    /// See [`WorkerSpec::is_renewed`].
-    renewal_due: Notify,
+    /// See [`WorkerSpec::is_forgetful`].
+    restart_due: Notify,
     /// Why the code does not load, as long as no process has loaded it.
     pub(super) load_failure: RefCell<Option<ExternalError>>,
-    /// [`Process::outdated_for`] of the first process.
-    pub(super) outdated_for: SetOnce<Option<Vec<OsString>>>,
+    /// [`Process::command_for_renewal`] of the first process.
+    pub(super) command_for_renewal: SetOnce<Option<Vec<OsString>>>,
 }
 
 type Exported = Result<Bytes, ExternalError>;
@@ -108,21 +108,23 @@ pub(super) async fn start_and_supervise(host: Rc<Host>) {
 enum ProcessEnd {
     Failed(String),
     /// This process takes over.
-    Renewed(Box<Process>),
+    Restarted(Box<Process>),
 }
 
 /// Keeps a worker running until this task is dropped.
 pub(super) async fn supervise(host: Rc<Host>, mut process: Process) {
-    host.outdated_for.set(process.outdated_for.take()).expect("a host has one supervisor");
+    host.command_for_renewal
+        .set(process.command_for_renewal.take())
+        .expect("a host has one supervisor");
     let (mut pause, monitor) = (RESTART_PAUSE, host.monitor.wait().await);
     loop {
         host.tables.store().platform.send_replace(process.platform.clone());
         let started = Instant::now();
         let end = tokio::select! {
             reason = host.serve(&mut process, monitor) => ProcessEnd::Failed(reason),
-            next = host.renewed_process() => {
+            next = host.restarted_process() => {
                 host.journal.borrow_mut().invalidate_worker();
-                ProcessEnd::Renewed(Box::new(next))
+                ProcessEnd::Restarted(Box::new(next))
             }
         };
         process.kill().await;
@@ -144,7 +146,7 @@ pub(super) async fn supervise(host: Rc<Host>, mut process: Process) {
         }
         process = match end {
             ProcessEnd::Failed(_) => host.replace(&mut pause).await,
-            ProcessEnd::Renewed(next) => *next,
+            ProcessEnd::Restarted(next) => *next,
         };
     }
 }
@@ -171,26 +173,26 @@ impl Host {
             monitor: SetOnce::new(),
             export_tx: Cell::new(None),
             stored_checkpoints: Cell::new(0),
-            renewal_due: Notify::new(),
+            restart_due: Notify::new(),
             load_failure: RefCell::default(),
-            outdated_for: SetOnce::new(),
+            command_for_renewal: SetOnce::new(),
         })
     }
 
-    /// The store has another checkpoint. Renews the process at the first, second, fourth and so on.
+    /// The store has another checkpoint. Restarts the process at the first, second, fourth and so on.
     pub(super) fn count_checkpoint(&self) {
         let count = self.stored_checkpoints.get() + 1;
         self.stored_checkpoints.set(count);
-        if self.spec.is_renewed && count.is_power_of_two() {
-            self.renewal_due.notify_one();
+        if self.spec.is_forgetful && count.is_power_of_two() {
+            self.restart_due.notify_one();
         }
     }
 
-    /// Returns a new process once a renewal is due. The old one serves meanwhile, so no call waits for
+    /// Returns a new process once a restart is due. The old one serves meanwhile, so no call waits for
     /// the imports.
-    async fn renewed_process(&self) -> Process {
+    async fn restarted_process(&self) -> Process {
         loop {
-            self.renewal_due.notified().await;
+            self.restart_due.notified().await;
             let started = Process::start(&self.spec, &self.code, &self.default_class, &self.tables);
             if let Ok(process) = started.await {
                 return process;

@@ -38,7 +38,7 @@ fn spec(class: &str) -> WorkerSpec {
         classes: vec![class.into()],
         packages: None,
         cache: CacheLimit::default(),
-        is_renewed: false,
+        is_forgetful: false,
         spool_folder: None,
         breakpoint_lock: None,
         commands: vec![fake_worker::command("hosting::worker::tests::fake_worker")],
