@@ -34,7 +34,10 @@ impl Snapshot {
     }
 
     /// Like [`Snapshot::summary`], for a state that this replica has encoded, and whose version it thus knows.
-    pub(crate) fn own_summary(&self) -> Result<SnapshotSummary, RestoreError> {
+    ///
+    /// # Errors
+    /// If the state is invalid.
+    pub fn own_summary(&self) -> Result<SnapshotSummary, RestoreError> {
         // The summary does not depend on the default class.
         let CapturedState { state, sessions, .. } = CapturedState::decode(&self.state, "")?;
         Ok(SnapshotSummary {

@@ -29,7 +29,7 @@ impl World {
 
     pub(super) fn check_backup(&mut self, node: usize, to: ConnectionId, snapshot: Snapshot) {
         let length = self.backups.remove(&to).expect("a backup is sent once");
-        let summary = snapshot.summary().unwrap();
+        let summary = snapshot.own_summary().unwrap();
         assert!(!summary.is_paused, "calls wait in the backup of node {node}");
         let store = Store::in_memory();
         let copy = transfer::copy(snapshot, &store).unwrap();
