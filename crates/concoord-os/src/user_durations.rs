@@ -14,29 +14,28 @@ pub fn parse_seconds(text: &str) -> Option<Duration> {
     }
 }
 
-/// Parses a duration with units: `250ms`, `1.5h`, `1h30m`, `2 days`. A day has 24 hours. Larger units
-/// come first, and only the last number may have a fraction.
+/// Parses a duration with units: `250ms`, `1.5h`, `1h30m`, `2 days`. A day has 24 hours.
 #[must_use]
 pub fn parse_duration(text: &str) -> Option<Duration> {
-    let text = text.trim();
-    // jiff would read `1,500s` as 1.5 seconds. It also accepts signs and times of a clock.
-    if text.contains([',', ':', '+', '-']) {
-        return None;
-    }
-    parse_span(text).or_else(|| {
-        // jiff refuses `1.5d` and `.5h`, so it only gives the length of their unit.
-        let (number, unit) = text.split_at(text.find(|c: char| c != '.' && !c.is_ascii_digit())?);
-        if unit.contains(|c: char| c.is_ascii_digit()) {
-            return None;
+    let is_numeric = |c: char| c == '.' || c.is_ascii_digit();
+    let mut rest = text.trim();
+    let mut total = Duration::ZERO;
+    // jiff would refuse `1.5d` and `30m 1h`, and would read `1,500s` as 1.5 seconds. So it gets only the units.
+    loop {
+        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        let seconds = number.parse::<f64>().ok()? * length_of(unit.trim())?.as_secs_f64();
+        total = total.checked_add(Duration::try_from_secs_f64(seconds).ok()?)?;
+        if tail.is_empty() {
+            return Some(total);
         }
-        let unit_seconds = parse_span(&format!("1{unit}"))?.as_secs_f64();
-        Duration::try_from_secs_f64(number.parse::<f64>().ok()? * unit_seconds).ok()
-    })
+        rest = tail;
+    }
 }
 
-/// Returns `None` for months and years, whose lengths vary, and for a span that ends with `ago`.
-fn parse_span(text: &str) -> Option<Duration> {
-    let span = SpanParser::new().parse_span(text).ok()?;
+/// Returns `None` for months and years, whose lengths vary, and for a unit that `ago` follows.
+fn length_of(unit: &str) -> Option<Duration> {
+    let span = SpanParser::new().parse_span(format!("1{unit}")).ok()?;
     span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
 }
 
@@ -61,6 +60,8 @@ mod tests {
             (".5s", 500),
             ("2 days 1 second", 172_801_000),
             ("1minute500ms", 60_500),
+            ("0.5h30m", 3_600_000),
+            ("30m 1h", 5_400_000),
             ("1w1s", 604_801_000),
         ] {
             assert_eq!(parse_duration(text), Some(Duration::from_millis(ms)), "{text}");
@@ -70,7 +71,7 @@ mod tests {
     #[test]
     fn ambiguous_duration_is_refused() {
         let long = format!("{}w", "9".repeat(400));
-        let malformed = ["", "s", ".s", "5", "1h30", "1 500ms", "1.2.3s", "1.5d12h", &long];
+        let malformed = ["", "s", ".s", "5", "1h30", "1 500ms", "1.2.3s", &long];
         let ambiguous = ["1M", "1mo", "1.5y", "1,5h", "1,500s", "1:30", "1:30:00", "PT1M"];
         let negative = ["-1s", "1h ago", "1.5d ago"];
         for text in [&malformed[..], &ambiguous, &negative].concat() {
