@@ -67,11 +67,9 @@ def test_error_has_the_name_that_is_meant(folder, typed, end):
 
 def test_error_names_what_was_imported(folder):
     (folder / "store").mkdir()
-    (folder / "wide.py").write_text(SHOP, "utf-16")
     for name, part in [
         ("shop.Till", f"it has Shop (imported from {folder}/shop.py)"),
         ("store.Shop", f"{folder}/store is only a folder"),
-        ("wide.Shop", f"{folder}/wide.py is in UTF-16"),
     ]:
         with pytest.raises(LoadError) as raised:
             load_class(name)

@@ -66,6 +66,7 @@ def test_text_around_a_token_is_named(shared, form):
     assert "must start with concoord-token-" in errors, errors
 
 
+@pytest.mark.cluster
 def test_quotes_around_a_path_are_refused_before_anything_is_created(monkeypatch):
     assert "remove them" in run("key", "show", "--key", '"keys"', code=2)
     assert "remove them" in run("restore", "backup", "-b", "'./data'", code=2)

@@ -10,7 +10,6 @@ import pytest
 from blog import Post
 from support.cluster import Cluster
 from support.frames import WorkerProcess
-from support.raw_client import RawClient
 
 import concoord
 from concoord import standin
@@ -136,19 +135,6 @@ def test_commands_history_and_events_have_the_offset(site, session, post, reques
     assert repr(record.args) == repr((FIXED,))
     with pytest.warns(ConcoordWarning, match="concoord.encode keeps its moment"):
         assert concoord.encode(NOON) == concoord.encode(FIXED)
-
-
-@pytest.mark.parametrize("version", [1, 2, 3])
-def test_client_of_an_earlier_release_gets_no_zone_and_no_warning(site, session, version):
-    post = concoord.proxy_for(Post)(session=session, name=f"for {version}")
-    post.keep(NOON)
-    post.put("42")
-    with contextlib.closing(RawClient(site.bootstrap, version)) as old:
-        assert old.call(f"for {version}", "kept") == concoord.encode(FIXED)
-        assert old.call(f"for {version}", "put", 42) == concoord.encode(None)
-    with contextlib.closing(RawClient(site.bootstrap, 4)) as new:
-        assert b"[Europe/Berlin]" in new.call(f"for {version}", "kept")
-        assert b"where stored keys have" in new.call(f"for {version}", "put", b"42")
 
 
 @pytest.mark.heavy

@@ -30,7 +30,7 @@ def sockets_in(folder: Path) -> list[Path]:
 def test_containers_share_the_replica_and_outlive_each_other(project: Project) -> None:
     require("root")
     # The second container has the volume at another path, which is too long for a socket.
-    volume = project.folder / ("long, odd? & 100%ü " * 8)
+    volume = project.folder / " ".join(["long, odd? & 100%ü"] * 8)
     volume.mkdir()
     mount = "sh", "-c", 'mount --bind data "$0" && exec "$@"', str(volume)
     in_volume = OPEN.replace('"./data"', repr(str(volume)))

@@ -287,7 +287,7 @@ def test_classes_are_listed_and_their_source_is_written(site: Classes) -> None:
         "objects": 2,
         "former_names": ["chat.Room"],
     }
-    ready_made = {"concoord/object/schedule.py", "concoord/object/_timetable.py"}
+    ready_made = {f"concoord/object/{it}.py" for it in ("schedule", "_timetable", "_migrations")}
     assert set(listed["code"]) == {"Python", "chat.py", "shop.py", *ready_made}
     assert site.json("status")["classes"] == ["chat.Channel", "shop.Cart", SCHEDULE]
     assert f" hosts chat.Channel, shop.Cart, {SCHEDULE}\n" in site.run("status")[0]

@@ -116,7 +116,8 @@ def test_charset_as_the_content_encoding_is_ignored(api: Api) -> None:
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_byte_order_mark_of_a_body_is_honoured(api: Api, encoding: str) -> None:
-    assert exchange(api, "POST", "call/Mirror/spell", '["é"]'.encode(encoding))[1] == "'é'"
+    _, answer, *_ = exchange(api, "POST", "call/Mirror/spell", '["é"]'.encode(encoding))
+    assert answer == {"result": "'é'"}
 
 
 def test_refusal_of_a_value_names_a_form_that_works(api: Api) -> None:

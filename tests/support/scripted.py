@@ -11,9 +11,13 @@ import threading
 from concoord._base.interface import interface_of
 from concoord._concoord import IS_PORTABLE, decode, encode
 from support.frames import Reader, frame, text, varint
-from support.raw_client import socket_name
 
 NO_SUCH_METHOD = 4
+
+
+def socket_name(address: str) -> str:
+    """Return the name at which clients look for the Unix socket of a replica."""
+    return f"/tmp/concoord-{os.geteuid()}/{address}" if IS_PORTABLE else f"\0concoord/{address}"
 
 
 def _free_socket_name(address: str) -> str:
