@@ -14,7 +14,7 @@ from support.cluster import PATIENCE_SECONDS
 
 import concoord
 
-RELEASES = ["2.4", "2.0", "2.3"]
+RELEASES = ["2.4", "2.0", "2.1", "2.2", "2.3"]
 """The releases that have `killed-1` and `killed-3`."""
 
 KILLED_FOLDERS = [

@@ -899,6 +899,11 @@ impl Replica {
                 self.request_leave();
             }
         }
+        self.finish_turn();
+    }
+
+    /// Does what follows from the applied entries. Advances again if that has queued a command.
+    fn finish_turn(&mut self) {
         self.advance_snapshots();
         if !self.copies.is_repairing()
             && let Some(checkpoint) = self.snapshots.propose(self.base.facts())

@@ -339,24 +339,9 @@ impl EntryEffects<'_> {
                 }
                 self.actions.extend(code.map(|code| CodeAction::Commit(code, spared).into()));
             }
-            Effect::UpgradeAborted(error) if self.is_renewing => {
-                self.pass_calls();
-                let text = format!(
-                    "the ready-made classes, such as Jobs, still have the source of another release, \
-                     and may refuse new clients. The leader will try again to update them. The cause: \
-                     {error}"
-                );
-                self.actions.note(Level::ERROR, text);
-                self.actions.push(CodeAction::Abort.into());
-            }
             Effect::UpgradeAborted(error) => {
                 self.pass_calls();
-                let text = if error == UpgradeError::Rehearsed {
-                    "the rehearsal of the upgrade found no problem, and changed nothing".to_owned()
-                } else {
-                    format!("upgrade aborted: {error}")
-                };
-                self.actions.note(Level::INFO, text);
+                self.note_abort(&error);
                 self.actions.push(CodeAction::Abort.into());
             }
             effect @ (Effect::Opened(..)
@@ -364,6 +349,21 @@ impl EntryEffects<'_> {
             | Effect::Parked(..)
             | Effect::Early(..)
             | Effect::Ended(..)) => self.requests.effect(effect, self.me, self.now, self.actions),
+        }
+    }
+
+    fn note_abort(&mut self, error: &UpgradeError) {
+        if self.is_renewing {
+            let text = format!(
+                "the ready-made classes, such as Jobs, still have the source of another release, and may \
+                 refuse new clients. The leader will try again to update them. The cause: {error}"
+            );
+            self.actions.note(Level::ERROR, text);
+        } else if *error == UpgradeError::Rehearsed {
+            let text = "the rehearsal of the upgrade found no problem, and changed nothing";
+            self.actions.note(Level::INFO, text);
+        } else {
+            self.actions.note(Level::INFO, format!("upgrade aborted: {error}"));
         }
     }
 

@@ -97,10 +97,7 @@ impl World {
             versions: first_release.unwrap_or(slot.versions),
             ..Member::new(id, slot.address.clone())
         };
-        let mut hosting = self.new_objects(node);
-        if self.has_ready_made && !hosting.code.is_empty() {
-            hosting.code = Arc::new(self.with_ready_made(node, &hosting.code));
-        }
+        let hosting = self.new_objects(node);
         let own_code = Arc::clone(&hosting.code);
         let backlog_limit = self.nodes[node].backlog_limit;
         let config = Config { greeted_by, backlog_limit, ..self.config(member, bootstrap, seed) };
@@ -146,7 +143,11 @@ impl World {
         if self.witnesses.contains(&node) || slot.environment != 0 {
             Hosting::new(&LIST.class)
         } else if self.hosted {
-            crate::list::hosted(&LIST)
+            let mut hosting = crate::list::hosted(&LIST);
+            if self.has_ready_made {
+                hosting.code = Arc::new(self.with_ready_made(node, &hosting.code));
+            }
+            hosting
         } else {
             let list = Arc::clone(&slot.list);
             crate::list::embedded(move || List(Arc::clone(&list)))
