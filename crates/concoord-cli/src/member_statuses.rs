@@ -6,6 +6,7 @@ use std::time::Duration;
 use concoord::{Attempts, Bootstrap, Client, Error, Options, Status, status_of};
 use concoord_protocol::host::ELECTING;
 use concoord_protocol::message::{Answer, Request};
+use concoord_protocol::version::STEPS_FROM_2_X;
 use concoord_protocol::view::{Member, Role, View};
 
 use crate::exit::{Exit, Failure};
@@ -146,6 +147,12 @@ fn set_present_address(view: &mut View, replica: &Member) {
 
 /// Replicas that are in no cluster yet tell no status, but they do answer a hello.
 fn none_answers(boot: &str, reasons: &str) -> Failure {
+    if reasons.contains(STEPS_FROM_2_X) {
+        return Failure::new(
+            Exit::Refused,
+            format!("the cluster runs release 2.x. {STEPS_FROM_2_X}"),
+        );
+    }
     let advice = match ReplicaConnection::open(boot, HELLO_TIMEOUT) {
         Err(Failure { exit: Exit::NotReady, .. }) => WAITING_ADVICE,
         Ok(_) | Err(_) => UNREACHABLE_ADVICE,

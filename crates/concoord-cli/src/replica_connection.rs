@@ -7,6 +7,7 @@ use std::time::Duration;
 use concoord::{Bootstrap, transport};
 use concoord_protocol::limits::FRAME_BYTES_MAX;
 use concoord_protocol::message::{ClientHello, Hello, Welcome, read_message};
+use concoord_protocol::version::explain_refusal;
 use concoord_server::net::connection::{Connection, ReadError, Reader};
 use concoord_server::net::dialer::greet;
 use serde::Serialize;
@@ -51,7 +52,7 @@ impl ReplicaConnection {
                 Ok((.., Welcome::NotYet(reason) | Welcome::Refused(reason))) => {
                     // There is a replica, so the network is not the problem.
                     exit = Exit::NotReady;
-                    reason
+                    explain_refusal(reason)
                 }
                 Ok((
                     ..,

@@ -21,9 +21,19 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// What an operator must do if programs of release 2.x meet programs of this release.
-pub const STEPS_FROM_2_X: &str = "Releases 2.x and 3.x don't work together. To move to 3.x, stop your \
-    programs, save a backup with `concoord snapshot save` of 2.x, stop all replicas, install 3.x for all \
-    replicas and programs, and start them again. A cluster without data folders must restore the backup";
+pub const STEPS_FROM_2_X: &str = "Releases 2.x and 3.x don't work together. If 3.x has the data \
+    already, install 3.x for each remaining replica and program. Otherwise stop all programs, save a backup \
+    with `concoord snapshot save` of 2.x, stop all replicas, install 3.x everywhere, and start again. A \
+    cluster that keeps its data only in memory must then restore the backup";
+
+/// Returns why a replica has refused a client, with the upgrade steps if the replica has release 2.x.
+#[must_use]
+pub fn explain_refusal(reason: String) -> String {
+    // Such a replica tells its versions only in this text, and only releases 2.x support version 1.
+    let is_of_2_x = reason.starts_with("it supports protocol version 1,")
+        || reason.starts_with("it supports protocol version 1-");
+    if is_of_2_x { format!("it runs release 2.x. {STEPS_FROM_2_X}") } else { reason }
+}
 
 /// A protocol version. It is encoded as one byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -83,7 +83,7 @@ use concoord_protocol::interface::Interface;
 use concoord_protocol::limits::{SESSION_CALLS_MAX, SESSION_TIMEOUT};
 use concoord_protocol::message::{Answer, EVENTS, Request, Status, Welcome, write_frame};
 use concoord_protocol::quota::QuotaStatus;
-use concoord_protocol::version::Versions;
+use concoord_protocol::version::{Versions, explain_refusal};
 use concoord_protocol::view::ClusterId;
 
 use self::calls::Calls;
@@ -527,7 +527,7 @@ impl Session {
                 self.check_round();
             }
             Welcome::Denied(why) => self.denied(now, why),
-            Welcome::Refused(why) => self.rejected(now, &address, why),
+            Welcome::Refused(why) => self.rejected(now, &address, explain_refusal(why)),
         }
     }
 

@@ -223,7 +223,7 @@ class Worker:
         except NoSuchMethodError:
             raise NoSuchMethodError(
                 "the replicas could not update the class Jobs of an earlier release, so this "
-                "worker takes no jobs. Their log names the cause. Remove it, and restart them"
+                "worker takes no jobs. Their log names the cause, and they will try again"
             ) from None
 
     async def _call(self, method: str, *args: Any) -> Any:

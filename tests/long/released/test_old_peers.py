@@ -2,6 +2,7 @@
 
 import contextlib
 import hashlib
+import json
 import shutil
 
 import pytest
@@ -20,7 +21,7 @@ pytestmark = [
     pytest.mark.parametrize("release", ["2.0", "2.1", "2.2", "2.3", "2.4"]),
 ]
 
-STEPS = "stop all replicas, install 3.x"
+STEPS = "stop all replicas, install 3.x everywhere"
 
 
 @pytest.fixture
@@ -39,8 +40,8 @@ def cluster(tmp_path, monkeypatch, old):
 
 
 def members_of(cluster, program):
-    lines = cluster.ask("members", program=program).splitlines()
-    return sorted(line.split()[:2] for line in lines if cluster.host in line)
+    status = json.loads(cluster.ask("status", "--json", program=program))
+    return sorted(member["id"] for member in status["members"])
 
 
 def notes_after(cluster, text):
@@ -90,3 +91,11 @@ def test_old_replica_and_old_client_are_told_the_steps(cluster, old):
     assert stored_calls(cluster, 2) == before
     cluster.serve([2])
     assert cluster.compare()["version"] == VERSION
+
+
+def test_new_commands_are_told_the_steps(cluster):
+    for command in ["status"], ["call", "note", '["new"]'], ["snapshot", "save", "backup"]:
+        refused = cluster.run(*command, "-b", cluster.bootstrap)
+        assert refused.returncode != 0
+        assert STEPS in refused.stderr
+        assert "lost their data" not in refused.stderr

@@ -11,7 +11,7 @@ from concoord._base.place import folder_advice, folder_in, is_relative_path
 from concoord._client.folder.files import OWN_FOLDER
 from concoord._client.folder.presence import leave_all_folders, opening
 from concoord._concoord import run
-from concoord.exception import FolderError
+from concoord.exception import FolderError, RefusedError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 _EXIT_USAGE = 2
 _EXIT_UNREACHABLE = 5
+_EXIT_REFUSED = 8
 _EXIT_NOT_READY = 9
 _EXIT_STORAGE = 10
 _TIMEOUT_SECONDS = 60
@@ -76,6 +77,9 @@ def _run_beside_replica(
     except FolderError as error:
         _complain(f"{error}{advice}")
         return _EXIT_STORAGE
+    except RefusedError as error:
+        _complain(str(error))
+        return _EXIT_REFUSED
     replaced = boot.replaced(arguments, address)
     replaced[2:2] = options
     try:
