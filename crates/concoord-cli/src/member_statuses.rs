@@ -6,13 +6,12 @@ use std::time::Duration;
 use concoord::{Attempts, Bootstrap, Client, Error, Options, Status, status_of};
 use concoord_protocol::host::ELECTING;
 use concoord_protocol::message::{Answer, Request};
-use concoord_protocol::version::STEPS_FROM_2_X;
 use concoord_protocol::view::{Member, Role, View};
 
 use crate::exit::{Exit, Failure};
 use crate::options::cluster::{UNREACHABLE_ADVICE, with_address};
 use crate::options::parse::addresses;
-use crate::replica_connection::{CONNECT_TIMEOUT, ReplicaConnection};
+use crate::replica_connection::{CONNECT_TIMEOUT, ReplicaConnection, refusal_by_2_x};
 
 const WAITING_ADVICE: &str = "the replicas wait for their cluster. If all have lost their data, \
                               their logs show the `concoord snapshot restore` that they need";
@@ -147,11 +146,8 @@ fn set_present_address(view: &mut View, replica: &Member) {
 
 /// Replicas that are in no cluster yet tell no status, but they do answer a hello.
 fn none_answers(boot: &str, reasons: &str) -> Failure {
-    if reasons.contains(STEPS_FROM_2_X) {
-        return Failure::new(
-            Exit::Refused,
-            format!("the cluster runs release 2.x. {STEPS_FROM_2_X}"),
-        );
+    if let Some(refusal) = refusal_by_2_x(reasons) {
+        return refusal;
     }
     let advice = match ReplicaConnection::open(boot, HELLO_TIMEOUT) {
         Err(Failure { exit: Exit::NotReady, .. }) => WAITING_ADVICE,

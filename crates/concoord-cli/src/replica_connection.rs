@@ -7,7 +7,7 @@ use std::time::Duration;
 use concoord::{Bootstrap, transport};
 use concoord_protocol::limits::FRAME_BYTES_MAX;
 use concoord_protocol::message::{ClientHello, Hello, Welcome, read_message};
-use concoord_protocol::version::explain_refusal;
+use concoord_protocol::version::{STEPS_FROM_2_X, explain_refusal};
 use concoord_server::net::connection::{Connection, ReadError, Reader};
 use concoord_server::net::dialer::greet;
 use serde::Serialize;
@@ -79,6 +79,9 @@ impl ReplicaConnection {
             return Err(Failure::new(Exit::Refused, text));
         }
         let reasons = reasons.join("; ");
+        if let Some(refusal) = refusal_by_2_x(&reasons) {
+            return Err(refusal);
+        }
         let advice =
             if exit == Exit::NotReady { "name others with -b" } else { UNREACHABLE_ADVICE };
         Err(Failure::new(exit, format!("no replica answers ({reasons}); {advice}")))
@@ -94,6 +97,15 @@ impl ReplicaConnection {
         let frame = self.runtime.block_on(within(limit, self.reader.frame(FRAME_BYTES_MAX)))?;
         read_message(&frame).map_err(io::Error::other)
     }
+}
+
+/// If a replica has given the upgrade steps as its reason, returns a failure that names them only once.
+pub(crate) fn refusal_by_2_x(reasons: &str) -> Option<Failure> {
+    let steps = format!(". {STEPS_FROM_2_X}");
+    reasons.contains(&steps).then(|| {
+        let reasons = reasons.replace(&steps, "");
+        Failure::new(Exit::Refused, format!("no replica accepts this command ({reasons}){steps}"))
+    })
 }
 
 async fn within<T>(

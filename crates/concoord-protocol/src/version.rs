@@ -21,8 +21,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// What an operator must do if programs of release 2.x meet programs of this release.
-pub const STEPS_FROM_2_X: &str = "Releases 2.x and 3.x don't work together. If 3.x has the data \
-    already, install 3.x for each remaining replica and program. Otherwise stop all programs, save a backup \
+pub const STEPS_FROM_2_X: &str = "Releases 2.x and 3.x don't work together. If the cluster already runs \
+    3.x, install 3.x for each remaining replica and program. Otherwise stop all programs, save a backup \
     with `concoord snapshot save` of 2.x, stop all replicas, install 3.x everywhere, and start again. A \
     cluster that keeps its data only in memory must then restore the backup";
 

@@ -83,7 +83,7 @@ use concoord_protocol::interface::Interface;
 use concoord_protocol::limits::{SESSION_CALLS_MAX, SESSION_TIMEOUT};
 use concoord_protocol::message::{Answer, EVENTS, Request, Status, Welcome, write_frame};
 use concoord_protocol::quota::QuotaStatus;
-use concoord_protocol::version::{Versions, explain_refusal};
+use concoord_protocol::version::{STEPS_FROM_2_X, Versions, explain_refusal};
 use concoord_protocol::view::ClusterId;
 
 use self::calls::Calls;
@@ -682,11 +682,11 @@ impl Session {
         }
     }
 
-    /// The replica refuses this client. If the client knows its cluster, it may still find it at
-    /// another address.
+    /// The replica refuses this client. If the client knows its cluster, or if the replica was left
+    /// behind with release 2.x, the client may still find the cluster at another address.
     fn rejected(&mut self, now: Duration, address: &Address, why: String) {
         let error = Error::Refused(format!("the replica at {address} refuses: {why}"));
-        if self.cluster.is_some() {
+        if self.cluster.is_some() || why.contains(STEPS_FROM_2_X) {
             self.other_cluster = Some(error);
             return self.connection_lost(now, why);
         }

@@ -32,7 +32,7 @@ from concoord._jobs.lease import PASSING, RETRY_SECONDS, JobLease, Phase, log
 from concoord._jobs.scheduler import LoopScheduler
 from concoord._jobs.shared_stores import SharedStores
 from concoord._jobs.threads import Threads
-from concoord.exception import ClosedError, ConcoordError, NoSuchMethodError
+from concoord.exception import AccessDeniedError, ClosedError, ConcoordError, NoSuchMethodError
 from concoord.object._jobterms import COUNT_MAX, check_number, time_limit
 
 if TYPE_CHECKING:
@@ -212,6 +212,8 @@ class Worker:
             except PASSING as error:
                 log.warning("the worker of %r will try again: %s", self._client.name, error)
                 is_unsure, taken = True, []
+                # A restore of an old backup may have ended the session.
+                is_admitted = False
                 await asyncio.sleep(RETRY_SECONDS)
             for each in taken:
                 self._begin(each)
@@ -223,8 +225,12 @@ class Worker:
         except NoSuchMethodError:
             raise NoSuchMethodError(
                 "the replicas could not update the class Jobs of an earlier release, so this "
-                "worker takes no jobs. Their log names the cause, and they will try again"
+                "worker takes no jobs. Correct the cause that their log names, and start this "
+                "worker again"
             ) from None
+        except AccessDeniedError as error:
+            right = f"--call Jobs/{self._client.name}"
+            raise AccessDeniedError(f"{error}. The token of a job worker needs {right}") from None
 
     async def _call(self, method: str, *args: Any) -> Any:
         return await call(self._client, method, (self._name, *args), {})

@@ -331,7 +331,11 @@ class Jobs:
         return list(_jobs_of(worker))
 
     def admit_worker(self) -> None:
-        """For workers: do nothing. The call fails if a token or an old class is unfit for work."""
+        """For workers: do nothing.
+
+        The call fails if the access token allows only single methods, or if the stored class is
+        still from release 2.x, which lacks this method.
+        """
 
     @concoord.atomic
     def store(self, id: str, token: int, steps: list[Any], warnings: list[str]) -> bool:

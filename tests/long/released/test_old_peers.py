@@ -97,5 +97,5 @@ def test_new_commands_are_told_the_steps(cluster):
     for command in ["status"], ["call", "note", '["new"]'], ["snapshot", "save", "backup"]:
         refused = cluster.run(*command, "-b", cluster.bootstrap)
         assert refused.returncode != 0
-        assert STEPS in refused.stderr
+        assert refused.stderr.count(STEPS) == 1
         assert "lost their data" not in refused.stderr

@@ -19,6 +19,7 @@ use crate::world::clients::{Submitted, object};
 use crate::world::disk::End;
 use crate::world::{RELEASE_2_0, RELEASE_2_1, RELEASE_2_2, RELEASE_2_3, RELEASE_2_4, World};
 
+const MAP: &str = "concoord.object.map.Map";
 const NEW: Versions = Versions::SUPPORTED;
 const OLD: [Versions; 5] = [RELEASE_2_0, RELEASE_2_4, RELEASE_2_1, RELEASE_2_3, RELEASE_2_2];
 
@@ -212,6 +213,26 @@ fn restored_backup_is_renewed_at_once_after_many_failed_renewals() {
 }
 
 #[test]
+fn renewal_that_fails_slowly_leaves_most_of_the_time_to_calls() {
+    let mut world = old_cluster(1, 1);
+    install_new_release(&mut world);
+    world.failed_migrations_percent = 100;
+    restart_all(&mut world);
+    let failures = |world: &World| world.counts().get("renewal failed").copied();
+    world.wait_for(30 * SECOND, |world| failures(world) == Some(1));
+    world.pause_worker(0, true);
+    world.run_for(20 * SECOND);
+    world.pause_worker(0, false);
+    world.wait_for(5 * SECOND, |world| failures(world) == Some(2));
+
+    world.failed_migrations_percent = 0;
+    world.run_for(60 * SECOND);
+    assert!(!world.is_renewed());
+    check_calls(&mut world);
+    world.wait_for(60 * SECOND, World::is_renewed);
+}
+
+#[test]
 fn renewal_waits_for_no_slow_follower() {
     for seed in seeds(30) {
         let mut world = old_cluster(seed, 3);
@@ -221,6 +242,15 @@ fn renewal_waits_for_no_slow_follower() {
         let slow = world.follower();
         world.pause_worker(slow, true);
         world.wait_for(15 * SECOND, World::is_renewed);
+
+        // The slow follower may win this election before its worker has seen the renewed code.
+        let leader = world.leader();
+        world.crash(leader, End::Killed);
+        world.wait_for(10 * SECOND, has_leader);
+        let client = world.client();
+        let read = world.submit(client, object(MAP, ""), "size", vec![]);
+        world.wait_for(2 * SECOND, |world| world.result(read).is_some());
+        start(&mut world, leader);
         world.pause_worker(slow, false);
         check_calls(&mut world);
         recover_and_check(&mut world);

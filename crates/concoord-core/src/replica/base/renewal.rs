@@ -20,7 +20,9 @@
 //!
 //! - The leader dies: the next leader proposes the command, or finds the upgrade pending.
 //! - The upgrade is aborted: calls continue with the stored source, since the classes of the user must not
-//!   depend on the renewal. The leader tries again after a pause, which doubles each time.
+//!   depend on the renewal. The leader tries again after a pause, which doubles each time. The pause is
+//!   also several times as long as the attempt, since calls wait during each attempt.
+//! - The renewed code does not load: calls continue, too, and the server tries to load it again.
 //!
 //! [`Event::ReadyMadeChecked`]: crate::replica::Event::ReadyMadeChecked
 
@@ -34,6 +36,8 @@ use crate::machine::Machine;
 
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(2);
 const RETRY_PAUSE_MAX: Duration = Duration::from_hours(1);
+/// The pause after an attempt is at least this many times as long as the attempt.
+const RETRY_PAUSE_FACTOR: u32 = 5;
 
 #[derive(Default)]
 pub(crate) struct Renewal {
@@ -44,6 +48,8 @@ pub(crate) struct Renewal {
     /// The cluster's code for which `progress` holds; `None` if that must be found again.
     code: Option<Arc<Code>>,
     progress: Progress,
+    /// The local time since which a renewal is pending.
+    pending_since: Option<Duration>,
     /// The local time before which this replica proposes no further renewal.
     retry_at: Duration,
     retry_pause: Duration,
@@ -81,13 +87,18 @@ impl Renewal {
         let pending = machine.pending_upgrade().map(|it| it.options.direction);
         if self.progress != Progress::NotNeeded && pending == Some(Direction::Renewal) {
             self.progress = Progress::Begun;
-            self.retry_at = now + self.retry_pause.max(RETRY_PAUSE_MIN);
+            let attempt = now.saturating_sub(*self.pending_since.get_or_insert(now));
+            let pause = self.retry_pause.max(RETRY_PAUSE_FACTOR * attempt);
+            self.retry_at = now + pause.max(RETRY_PAUSE_MIN);
+        } else {
+            self.pending_since = None;
         }
     }
 
     fn progress_of(&self, code: &Arc<Code>) -> Progress {
-        let has_checked_files = code.ready_made_files().eq(self.checked.ready_made_files());
-        if code.ready_made_files().next().is_none() || has_checked_files && self.renewed.is_none() {
+        let of_this_release = self.renewed.as_ref().unwrap_or(&self.checked);
+        let is_current = code.ready_made_files().eq(of_this_release.ready_made_files());
+        if is_current || code.ready_made_files().next().is_none() {
             Progress::NotNeeded
         } else if *code == self.checked {
             Progress::Due

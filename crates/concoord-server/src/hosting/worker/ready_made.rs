@@ -23,7 +23,8 @@ const RENEWING: &str = "--renewing";
 /// The pause before the renewed code is loaded again, after a failure.
 const RETRY_PAUSE: Duration = Duration::from_mins(1);
 
-/// Posts [`Event::ReadyMadeChecked`] once a process has loaded the code.
+/// Posts [`Event::ReadyMadeChecked`] once a process has loaded the code. If the renewed code does not load,
+/// tries again until it does.
 pub(super) async fn check(host: Rc<Host>) {
     let post = |renewed| {
         host.inbox.post(Event::ReadyMadeChecked { code: Arc::clone(&host.code), renewed });
@@ -35,7 +36,7 @@ pub(super) async fn check(host: Rc<Host>) {
             Err(error) => tracing::error!(
                 "the ready-made classes, such as Jobs, still have the source of another release, since \
                  the cluster's code has not loaded with those of this release. This replica will try \
-                 again. The cause: {error}"
+                 again. If the fault is in your code, correct it with `concoord upgrade`. The cause: {error}"
             ),
         }
         // Calls must not wait for a renewal that may never come.

@@ -78,6 +78,25 @@ fn refused_client_stops_connecting() {
 }
 
 #[test]
+fn replica_of_2_x_refuses_the_client_only_if_no_other_one_serves() {
+    let refusal = Welcome::Refused("it supports protocol version 1-5, and you 6".into());
+    let mut harness = Harness::new(&[1, 2]);
+    harness.query(Query::Ready);
+    harness.accept(1);
+    harness.send(&refusal);
+    harness.serve(2, &[1, 2]);
+    assert!(matches!(harness.results()[..], [(_, Ok(Reply::Ready(_)))]));
+
+    let mut harness = Harness::new(&[1, 2]);
+    harness.query(Query::Ready);
+    harness.accept(1);
+    harness.send(&refusal);
+    harness.fail(2);
+    let [(_, Err(Error::Refused(why)))] = &harness.results()[..] else { panic!("refused") };
+    assert!(why.contains(STEPS_FROM_2_X), "{why}");
+}
+
+#[test]
 fn members_are_found_after_the_bootstrap_is_gone() {
     let mut harness = Harness::open(&[1]);
     harness.disconnect();
