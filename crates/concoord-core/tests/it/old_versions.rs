@@ -236,6 +236,8 @@ fn renewal_that_fails_slowly_leaves_most_of_the_time_to_calls() {
 fn renewal_waits_for_no_slow_follower() {
     for seed in seeds(30) {
         let mut world = old_cluster(seed, 3);
+        let client = world.client();
+        world.call(client, object(MAP, ""), "put", vec![Value::Int(1), Value::Int(1)]).unwrap();
         install_new_release(&mut world);
         restart_all(&mut world);
         world.wait_for(10 * SECOND, has_leader);
