@@ -73,7 +73,8 @@ impl Exposition {
     /// Returns the text for the scraper.
     #[must_use]
     pub fn into_text(self) -> String {
-        let (mut registry, mut text) = (Registry::default(), String::new());
+        let mut registry = Registry::default();
+        let mut text = String::new();
         registry.register_collector(Box::new(self));
         prometheus_text::encode(&mut text, &registry).expect("writing to a string can't fail");
         // For Prometheus 2, another spelling of a bound would be another series.

@@ -98,7 +98,8 @@ async fn connect(options: &Import) -> Result<Connection, Failure> {
         let advice = format!("--user takes only the name: set {PASSWORD_VARIABLE} to the password");
         password.map(|password| (name, password)).ok_or_else(|| Failure::usage(advice))
     });
-    let (user, url) = (user.transpose()?, options.url.trim());
+    let user = user.transpose()?;
+    let url = options.url.trim();
     let connecting = async {
         let mut connection = Connection::open(url, tls).await?;
         if let Some((name, password)) = user {

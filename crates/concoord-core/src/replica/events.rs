@@ -217,7 +217,7 @@ pub enum Event {
     /// No Python of this host can load the present code, for this reason. The server tries again now and
     /// then, and [`Event::Restored`] reports a success.
     NotLoaded(ExternalError),
-    /// A worker has loaded some code, and has compared its ready-made classes with those of this release.
+    /// A worker has loaded some code, and has checked whether its ready-made classes are from this release.
     ReadyMadeChecked {
         /// The loaded code.
         code: Arc<Code>,

@@ -94,7 +94,8 @@ pub(crate) async fn serve(
     answer: impl AsyncFn(Request<Incoming>, Rc<Peer>) -> Response + 'static,
     stopping: Arc<SetOnce<()>>,
 ) {
-    let (answer, mut connections) = (Rc::new(answer), Connections::new(listener, limits));
+    let answer = Rc::new(answer);
+    let mut connections = Connections::new(listener, limits);
     loop {
         let (stream, address) = tokio::select! {
             _ = stopping.wait() => break,

@@ -94,7 +94,8 @@ async fn import_keeps_the_numbers_of_keys_and_never_lowers_the_revision() {
         from.try_put(&(key % 30).to_string(), &"x".repeat(key * 5000), lease).await.unwrap();
     }
     let import = |options: &[&str]| {
-        let (url, boot) = (format!("http://{}", from.address), target.address.to_string());
+        let url = format!("http://{}", from.address);
+        let boot = target.address.to_string();
         concoord(&[&["etcd", "import", &url, "-b", &boot], options].concat()).output().unwrap()
     };
     let source = from.range("\0", "\0").await.unwrap();

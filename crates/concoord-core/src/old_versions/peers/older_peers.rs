@@ -58,7 +58,7 @@ impl OlderPeers {
     }
 }
 
-/// Whether all versions of a peer are below those of this replica.
+/// Whether all versions of a peer are below this replica's versions.
 pub(crate) fn is_too_old(peer: &Member, facts: Facts<'_>) -> bool {
     peer.versions.max < facts.config.member.versions.min
 }

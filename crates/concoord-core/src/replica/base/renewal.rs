@@ -9,7 +9,7 @@
 //!
 //! # Steps
 //!
-//! 1. Each worker compares the stored files with those of its release. If they differ, the server makes the
+//! 1. Each worker compares the stored files with its release's files. If they differ, the server makes the
 //!    renewed code, and passes it to the replica ([`Event::ReadyMadeChecked`]).
 //! 2. The leader proposes that code as [`Command::Renew`], once the cluster has the version of the leader's
 //!    release. Until the command is applied, the leader logs no hosted call and confirms no read.

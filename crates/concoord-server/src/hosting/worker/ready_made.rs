@@ -35,7 +35,7 @@ pub(super) async fn check(host: Rc<Host>) {
             Ok(code) => return post(Some(Arc::new(code))),
             Err(error) => tracing::error!(
                 "the ready-made classes, such as Jobs, still have the source of another release, since \
-                 the cluster's code has not loaded with those of this release. This replica will try \
+                 the cluster's code has not loaded with this release's classes. This replica will try \
                  again. If the fault is in your code, correct it with `concoord upgrade`. The cause: {error}"
             ),
         }
