@@ -16,10 +16,9 @@ from support.waiting import retried
 
 import concoord
 from concoord import aio
-from concoord._client.batch import Call
-from concoord._client.later import Hub
+from concoord._client.later import Call, Hub
 from concoord._tools.generate import main
-from concoord.exception import CallTimeoutError, UnreachableError
+from concoord.exception import CallTimeoutError, TransactionError, UnreachableError
 from concoord.proxy.counter import Counter
 
 if TYPE_CHECKING:
@@ -35,12 +34,10 @@ def test_batch_takes_effect_and_returns_results_in_order(shared: Cluster) -> Non
     with Counter(shared.bootstrap) as counter:
         with counter.batch() as batch:
             for _ in range(300):
-                assert counter.increment() is None
+                counter.increment()
             counter.getvalue()
         assert counter.getvalue() == 300
-        assert batch.results[:300] == [None] * 300
-        # A read does not use the log. It sees all acknowledged calls, and perhaps later ones.
-        assert 0 <= batch.results[300] <= 300
+        assert batch.results == [None] * 300 + [300]
 
 
 def test_future_completes_if_its_result_arrives_at_once() -> None:
@@ -84,14 +81,14 @@ def test_batch_contains_only_calls_of_its_thread(shared: Cluster) -> None:
         assert counter.getvalue() == 1
 
 
-def test_batches_can_be_nested(shared: Cluster) -> None:
+def test_inner_batch_is_refused_since_it_would_overtake_the_outer_one(shared: Cluster) -> None:
     with Counter(shared.bootstrap) as counter:
         with counter.batch() as outer:
             counter.increment()
-            with counter.batch() as inner:
-                counter.getvalue()
-            counter.getvalue()
-        assert (inner.results, outer.results) == ([0], [None, 1])
+            with pytest.raises(TransactionError, match="inner batch"), counter.batch():
+                pass
+            counter.increment_and_get()
+        assert outer.results == [None, 2]
 
 
 @pytest.fixture

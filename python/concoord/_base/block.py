@@ -136,9 +136,9 @@ class Block(abc.ABC):
         if self._is_used:
             message = f"a {self.NOUN} has one block: call {self.NOUN}() again"
             raise TransactionError(message)
+        self._begin()
         self._is_used = True
-        self._owner = _caller()
-        _block.set(self)
+        self._owner = thread_and_task()
         return self
 
     @abc.abstractmethod
@@ -162,7 +162,7 @@ class Block(abc.ABC):
 
     def _is_owner(self) -> bool:
         """Return whether the running thread and task have opened this block."""
-        return self._owner == _caller()
+        return self._owner == thread_and_task()
 
     def _check_owner(self) -> None:
         if not self._is_owner():
@@ -178,6 +178,10 @@ class Block(abc.ABC):
             "`session=`, or call it outside of the block"
         )
         raise TransactionError(message)
+
+    def _begin(self) -> None:
+        """Start to collect calls."""
+        _block.set(self)
 
     def _close(self) -> bool:
         """Stop collecting calls. Return False if the block was opened in another context."""
@@ -289,7 +293,7 @@ class TransactionBlock(Block):
         raise error
 
 
-def _caller() -> tuple[int, object]:
+def thread_and_task() -> tuple[int, object]:
     """Return the running thread and task."""
     asyncio = sys.modules.get("asyncio")
     is_in_loop = asyncio is not None and asyncio._get_running_loop() is not None  # noqa: SLF001 - Python documents this function

@@ -7,8 +7,7 @@ import time
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
-from concoord._client.batch import Call
-from concoord._client.later import hub
+from concoord._client.later import Call, hub
 from concoord.exception import (
     AccessDeniedError,
     CallTimeoutError,

@@ -6,14 +6,21 @@ import contextlib
 import os
 import threading
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._client.green import wait_readable
 from concoord._concoord import Gather
 
 if TYPE_CHECKING:
-    from concoord._client.batch import Call
     from concoord._concoord import Client
+
+
+class Call(NamedTuple):
+    """The method and the arguments of a call."""
+
+    method: str
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
 
 
 class Hub:

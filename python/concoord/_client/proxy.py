@@ -17,7 +17,7 @@ from concoord._base.interface import CREATE, interface_of, parse_interface
 from concoord._base.old_names import keep_old_name
 from concoord._client import class_identity, iteration, tracing
 from concoord._client.base_proxy import BaseProxy, check_token
-from concoord._client.batch import Batch
+from concoord._client.batch import Batch, catch_up
 from concoord._client.blocking import finish
 from concoord._client.object_names import ObjectNames
 from concoord._client.object_proxy import BaseObjectProxy, ObjectProxy
@@ -148,6 +148,7 @@ class Proxy(BaseProxy):
         return sent
 
     def _call_through(self, client: Client, method: str, *args: Any) -> Any:
+        catch_up(self)
         return class_identity.hosted(client).call(method, *args)
 
     def _use(self, client: Client) -> None:
@@ -229,12 +230,12 @@ class Proxy(BaseProxy):
         >>> batch.results
         [1, 2]
 
-        The end of the block sends the calls. If calls raise exceptions, all calls still run, and
-        the end of the block raises the first exception.
+        The calls run in order, and each call runs exactly once. The end of the block sends them. If
+        calls raise exceptions, all calls still run, and the end of the block raises the first
+        exception.
 
-        A read-only call may overtake the earlier calls of the block, and then does not see their
-        changes. `Session.batch` keeps the order of all calls, and also takes calls of several
-        objects. If the object's class has its own method `batch`, use `concoord.batch`.
+        `Session.batch` also takes calls of several objects. If the object's class has its own
+        method `batch`, use `concoord.batch`.
 
         Returns:
             A context manager. After the block, its list `results` has the result or the exception

@@ -6,6 +6,7 @@ import functools
 import time
 from typing import Any
 
+from concoord._base.block import Placeholder
 from concoord._base.duration import Duration, optional_seconds
 
 # ruff: noqa: SLF001 - these functions are parts of the proxies
@@ -32,7 +33,7 @@ async def acquire(proxy: Any, key: str | int, cost: int, timeout: Duration | Non
     granted: float = await proxy._awaited_result(request(timeout=seconds))
     waited = time.monotonic() - start
     # In a batch, a call has no result yet.
-    if waited > FRESH_SECONDS and granted:
+    if waited > FRESH_SECONDS and not isinstance(granted, Placeholder):
         age = await proxy._awaited_result(proxy._call("now")) - granted
         if is_stale(age, cost, proxy._limit):
             granted = await proxy._awaited_result(

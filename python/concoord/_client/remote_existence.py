@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from concoord._base.block import open_block
 from concoord._base.interface import CREATE, ERASE, HAS_CASCADE, REMOVE
 from concoord._client import class_identity
+from concoord._client.batch import catch_up
 from concoord._client.blocking import finish
 from concoord._client.object_names import ObjectNames
 from concoord._client.object_proxy import BaseObjectProxy, ObjectProxy, sendable
@@ -29,6 +30,7 @@ def exists(proxy: object) -> bool | Coroutine[Any, Any, bool]:
     """Return whether the object exists."""
     client, class_name = proxy_parts(proxy)
     if isinstance(proxy, BLOCKING):
+        catch_up(proxy)
         return bool(list(_search(client, class_name or client.default_class())))
     return _awaited_exists(client, class_name)
 
@@ -48,6 +50,8 @@ def create(proxy: object, args: Any, kwargs: Any) -> Any:
     """Create the object. Return False if it exists."""
     block = open_block()
     client, _ = proxy_parts(proxy)
+    if isinstance(proxy, BLOCKING):
+        catch_up(proxy)
     if isinstance(proxy, BaseObjectProxy):
         args, kwargs = sendable(args, kwargs)
     if block is not None:
@@ -72,6 +76,8 @@ def remove(proxy: object, *, erase: bool, wait: bool) -> Any:
     """Remove the object, and return whether it existed."""
     operation = ERASE if erase else REMOVE
     client, _ = proxy_parts(proxy)
+    if isinstance(proxy, BLOCKING):
+        catch_up(proxy)
     if wait:
         is_awaited = not isinstance(proxy, BLOCKING)
         removal = _remove_with_cascade(client, operation, is_awaited=is_awaited)

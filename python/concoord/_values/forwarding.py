@@ -155,7 +155,7 @@ def received_attribute(proxy: Any, name: str, call_of: Callable[..., Any], value
 
 def converted(result: Any, convert: Callable[[Any], Any]) -> Any:
     """Return `convert(result)`. In a transaction, convert the result only once it has arrived."""
-    block = open_block() if type(result) is Placeholder else None
+    block = result._block if type(result) is Placeholder else None  # noqa: SLF001 - of this package
     if block is None:
         return convert(result)
     block.convert_last_result(convert)
