@@ -250,6 +250,8 @@ class UnsentCalls:
         """Encode a call of the client's object, and return the bytes of its arguments."""
     def send(self) -> SentCalls:
         """Send the calls with one write, and start again without calls."""
+    def check_session(self) -> None:
+        """Raise `SessionExpiredError` if the session in which calls were sent has ended."""
 
 @final
 class SentCalls:

@@ -161,6 +161,8 @@ pub use resource::{
 };
 #[doc(hidden)]
 pub use route::REFUSED;
+#[doc(hidden)] // Only for the Python package.
+pub use session::BatchSession;
 pub use session::{
     Creation, KnownToken, Loss, ReleaseOnCancel, ReleaseWhen, SessionHealth, SessionState,
 };

@@ -42,7 +42,7 @@
 //!   outcome would be unknown.
 //! - After the whole timeout, the session is [`SessionState::Doubtful`].
 //! - If the session has expired, the calls that were sent fail with [`Error::SessionExpired`]. The
-//!   others go into a new session.
+//!   others go into a new session, unless they continue a batch (`batch.rs`).
 //!
 //! # Invariants
 //!
@@ -62,6 +62,7 @@
 //!
 //! All times are durations since the start of the driver's clock.
 
+mod batch;
 mod calls;
 mod creation;
 mod deadlines;
@@ -86,6 +87,7 @@ use concoord_protocol::quota::QuotaStatus;
 use concoord_protocol::version::{STEPS_FROM_2_X, Versions, explain_refusal};
 use concoord_protocol::view::ClusterId;
 
+pub use self::batch::BatchSession;
 use self::calls::Calls;
 pub use self::calls::NewCall;
 pub use self::creation::Creation;
@@ -277,6 +279,9 @@ impl Session {
         let checked = names.chain(&self.class).try_for_each(|name| check_name(name));
         if let Err(error) = checked {
             return self.done.push_back((ticket, Err(error)));
+        }
+        if new_call.has_lost_its_batch(self.id) {
+            return self.done.push_back((ticket, Err(Error::SessionExpired)));
         }
         if new_call.method == EVENTS {
             return self.poll(now, ticket, new_call);

@@ -96,6 +96,10 @@ class BatchBlock(Block):
     def _send_calls(self) -> Replies:
         """Send the calls that `_add_call` has got since the last piece."""
 
+    @abc.abstractmethod
+    def _check_session(self) -> None:
+        """Raise an error if the session in which the batch has sent calls has ended."""
+
     def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Any:
         """Add a call. If the unsent piece is full, first send that."""
         self._check_owner()
@@ -129,6 +133,7 @@ class BatchBlock(Block):
         self._send_piece()
         self._wait(open_pieces=0)
         self._check_not_stopped()
+        self._check_session()
 
     async def catch_up_awaited(self) -> None:
         """Do what `catch_up` does, and let other tasks run while it waits."""
@@ -137,6 +142,7 @@ class BatchBlock(Block):
         self._send_piece()
         await self._wait_awaited(open_pieces=0)
         self._check_not_stopped()
+        self._check_session()
 
     def __exit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
         """Wait for the calls, and raise the first exception among their results.
@@ -242,6 +248,7 @@ class BatchBlock(Block):
     def _raise_error(self) -> None:
         # A program that catches only the errors of its methods must not miss that calls are lost.
         self._check_not_stopped()
+        self._check_session()
         if self._first_error is not None:
             raise self._first_error
 

@@ -2,6 +2,9 @@
 
 Each call is an ordinary call of the session, with its own sequence number. So it runs exactly once,
 also if the leader fails, and the leader lets the calls of other clients run in between.
+
+A batch belongs to the session that sends its first call. If that session ends, the Rust client
+fails the remaining calls, instead of sending them in its next session.
 """
 
 from __future__ import annotations
@@ -87,6 +90,9 @@ class Batch(BatchBlock):
 
     def _send_calls(self) -> _Replies:
         return _Replies(self._calls.send())
+
+    def _check_session(self) -> None:
+        self._calls.check_session()
 
 
 class _Replies:

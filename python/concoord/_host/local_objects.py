@@ -583,6 +583,9 @@ class _Batch(BatchBlock):
         self._calls = []
         return _Ended([self._outcome(call) for call in calls])
 
+    def _check_session(self) -> None:
+        pass
+
     def _outcome(self, call: Call) -> Outcome:
         call_budget.steps = 0
         try:

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use concoord::PreparedCall;
+use concoord::{BatchSession, Error, PreparedCall};
 use concoord_convert::value::own_error;
 use concoord_protocol::builtin::Declaration;
 use concoord_protocol::transaction::check_method;
@@ -10,12 +10,14 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyString, PyTuple};
 
 use super::Client;
+use super::exceptions::to_exception;
 use super::sent_calls::SentCalls;
 
 /// The calls of a batch that wait to be sent together.
 #[pyclass(module = "concoord._concoord")]
 pub(crate) struct UnsentCalls {
-    session: Arc<concoord::Client>,
+    client: Arc<concoord::Client>,
+    session: BatchSession,
     /// The number of the asyncio task that makes the calls; `None` for a thread.
     task: Option<u64>,
     calls: Vec<PreparedCall>,
@@ -26,7 +28,8 @@ impl UnsentCalls {
     #[new]
     #[pyo3(signature = (session, task, /))]
     fn new(session: &Client, task: Option<u64>) -> Self {
-        Self { session: Arc::clone(session.shared()), task, calls: Vec::new() }
+        let client = Arc::clone(session.shared());
+        Self { client, session: BatchSession::default(), task, calls: Vec::new() }
     }
 
     /// Encodes a call of the object of `client`, and returns the bytes of its arguments.
@@ -41,7 +44,7 @@ impl UnsentCalls {
         check_call(slf.py(), client, method.to_str()?)?;
         // Encoding may run code of the program, so this object is not borrowed meanwhile.
         let task = slf.try_borrow()?.task;
-        let call = client.prepare(task, method, args, kwargs)?.ordered();
+        let call = client.prepare(task, method, args, kwargs)?;
         let bytes = call.argument_bytes();
         slf.try_borrow_mut()?.calls.push(call);
         Ok(bytes)
@@ -49,7 +52,17 @@ impl UnsentCalls {
 
     /// Sends the collected calls with one write, and starts again without calls.
     fn send(&mut self, py: Python<'_>) -> PyResult<SentCalls> {
-        SentCalls::new(py, &self.session, std::mem::take(&mut self.calls))
+        let calls = self.calls.drain(..).map(|call| call.in_batch(&self.session).ordered());
+        SentCalls::new(py, &self.client, calls.collect())
+    }
+
+    /// Fails if the session in which the batch has sent calls has ended.
+    fn check_session(&self, py: Python<'_>) -> PyResult<()> {
+        let current = py.detach(|| self.client.health()).session;
+        if self.session.has_ended(current) {
+            return Err(to_exception(py, &Error::SessionExpired));
+        }
+        Ok(())
     }
 }
 

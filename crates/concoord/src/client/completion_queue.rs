@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{Client, thread_number};
 use crate::reply::{self, ReleasableReply};
 use crate::request::check_method;
-use crate::session::{NewCall, Reply, Session, Ticket};
+use crate::session::{BatchSession, NewCall, Reply, Session, Ticket};
 use crate::{Arguments, CallOptions, Error, Value};
 
 /// Collects the results of calls that no thread waits for.
@@ -177,6 +177,14 @@ impl PreparedCall {
     #[must_use]
     pub const fn ordered(mut self) -> Self {
         self.new_call.is_ordered = true;
+        self
+    }
+
+    /// Makes the call fail if the session of its batch has ended before the call is sent.
+    #[doc(hidden)] // As above.
+    #[must_use]
+    pub fn in_batch(mut self, batch: &BatchSession) -> Self {
+        self.new_call.batch = Some(batch.clone());
         self
     }
 

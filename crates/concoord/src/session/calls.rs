@@ -48,6 +48,7 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::view::ClusterId;
 
 use super::Ticket;
+use super::batch::BatchSession;
 use super::creation::Creation;
 use super::release_on_cancel::{ReleasableCall, ReleaseOnCancel, ReleaseWhen};
 
@@ -90,12 +91,21 @@ pub struct NewCall {
     /// Never let the call overtake an earlier ordered call of the session, and log the call even if
     /// it only reads.
     pub is_ordered: bool,
+    /// The session of the call's batch. Once that session has ended, the call fails.
+    pub batch: Option<BatchSession>,
     /// The name of the method.
     pub method: String,
     /// The encoded arguments.
     pub arguments: Bytes,
     /// Calls with the same key take effect once, even in different sessions.
     pub idempotency_key: Option<IdempotencyKey>,
+}
+
+impl NewCall {
+    /// Whether the call continues a batch that began in another session than `current`.
+    pub(super) fn has_lost_its_batch(&self, current: Option<SessionId>) -> bool {
+        self.batch.as_ref().is_some_and(|batch| batch.has_ended(current.map(|id| id.0)))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -431,6 +441,9 @@ impl Calls {
             self.sequences.insert(ticket, number);
         }
         self.sent_bytes += new_call.arguments.len();
+        if let Some(batch) = &new_call.batch {
+            batch.bind(id);
+        }
 
         // A cancelled call releases the item that it took from a built-in queue. A call with an
         // idempotency key releases nothing, since a retry returns the same item.
@@ -722,8 +735,9 @@ impl Calls {
             self.sent.values().chain(self.parked.values()).filter_map(|sent| sent.ticket).collect();
         let mut queued = VecDeque::new();
         for (ticket, new_call) in std::mem::take(&mut self.queued) {
+            let is_lost = new_call.same_session_only || new_call.has_lost_its_batch(None);
             match ticket {
-                Some(ticket) if new_call.same_session_only => lost.push(ticket),
+                Some(ticket) if is_lost => lost.push(ticket),
                 Some(_) => queued.push_back((ticket, new_call)),
                 // The end of the session has released everything, so this release is obsolete.
                 None => {}

@@ -102,6 +102,7 @@ impl Creation {
             creation: Some(self.clone()),
             runs_if_abandoned: true,
             is_ordered: call.is_ordered,
+            batch: call.batch.clone(),
             method: Operation::Create.method().into(),
             arguments: self.0.arguments.clone(),
             ..NewCall::default()

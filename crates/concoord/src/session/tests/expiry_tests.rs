@@ -63,6 +63,54 @@ fn call_after_a_long_silence_waits_until_the_session_is_confirmed() {
     assert!(matches!(harness.results()[..], [(done, Ok(_))] if done == ticket));
 }
 
+impl Harness {
+    fn call_in(&mut self, batch: &BatchSession) -> Ticket {
+        self.tickets += 1;
+        let ticket = Ticket(self.tickets);
+        let batch = Some(batch.clone());
+        let new_call = NewCall { method: "increment".into(), batch, ..NewCall::default() };
+        self.session.call(self.now, ticket, new_call);
+        ticket
+    }
+}
+
+#[test]
+fn no_call_of_a_batch_goes_into_the_next_session() {
+    let mut harness = Harness::open(&[1]);
+    let batch = BatchSession::default();
+    harness.call_in(&batch);
+    harness.send(&returned(2));
+    harness.received();
+    harness.results();
+
+    harness.now += Duration::from_mins(1);
+    let queued = harness.call_in(&batch);
+    assert_eq!(harness.received(), [Request::KeepAlive(SESSION)]);
+    harness.send(&Answer::Expired(SESSION));
+    let between_sessions = harness.call_in(&batch);
+    harness.call();
+    harness.serve(1, &[1]);
+    harness.send(&Answer::Opened(SessionId(8)));
+    let in_next_session = harness.call_in(&batch);
+
+    let expected = [queued, between_sessions, in_next_session];
+    assert_eq!(harness.results(), expected.map(|ticket| (ticket, Err(Error::SessionExpired))));
+    assert_eq!(calls(&harness.received()), [(1, 1)]);
+}
+
+#[test]
+fn batch_that_has_sent_nothing_begins_in_the_next_session() {
+    let mut harness = Harness::open(&[1]);
+    let batch = BatchSession::default();
+    harness.now += Duration::from_mins(1);
+    harness.call_in(&batch);
+    harness.send(&Answer::Expired(SESSION));
+    harness.serve(1, &[1]);
+    harness.send(&Answer::Opened(SessionId(8)));
+    assert_eq!(calls(&harness.received()), [(1, 1)]);
+    assert!(!batch.has_ended(Some(8)));
+}
+
 #[test]
 fn idle_session_sends_keep_alives() {
     let mut harness = Harness::open(&[1]);
