@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 class Login(concoord.Proxy):
     __slots__ = ()
     _class = "tickets.Login"
+    _reads = {"user"}
 
     def __concoordinit__(self, owner: str) -> None:
         return self._call("__concoordinit__", owner)
@@ -36,6 +37,7 @@ class Login(concoord.Proxy):
 class AsyncLogin(concoord.aio.Proxy):
     __slots__ = ()
     _class = "tickets.Login"
+    _reads = {"user"}
 
     def __concoordinit__(self, owner: str) -> None:
         return self._call("__concoordinit__", owner)
@@ -50,6 +52,7 @@ class AsyncLogin(concoord.aio.Proxy):
 class Order(concoord.Proxy):
     __slots__ = ()
     _class = "tickets.Order"
+    _reads = {"read"}
 
     def __concoordinit__(self, ticket: Ticket) -> None:
         return self._call("__concoordinit__", ticket)
@@ -67,6 +70,7 @@ class Order(concoord.Proxy):
 class AsyncOrder(concoord.aio.Proxy):
     __slots__ = ()
     _class = "tickets.Order"
+    _reads = {"read"}
 
     def __concoordinit__(self, ticket: Ticket) -> None:
         return self._call("__concoordinit__", ticket)
@@ -84,6 +88,7 @@ class AsyncOrder(concoord.aio.Proxy):
 class Show(concoord.Proxy):
     __slots__ = ()
     _class = "tickets.Show"
+    _reads = {"taken", "chat"}
 
     def __concoordinit__(self, offer: Offer) -> None:
         return self._call("__concoordinit__", offer)
@@ -110,6 +115,7 @@ class Show(concoord.Proxy):
 class AsyncShow(concoord.aio.Proxy):
     __slots__ = ()
     _class = "tickets.Show"
+    _reads = {"taken", "chat"}
 
     def __concoordinit__(self, offer: Offer) -> None:
         return self._call("__concoordinit__", offer)
@@ -136,6 +142,7 @@ class AsyncShow(concoord.aio.Proxy):
 class User(concoord.Proxy):
     __slots__ = ()
     _class = "tickets.User"
+    _reads = {"password"}
 
     def __concoordinit__(self, email: str, salt: bytes, digest: bytes) -> None:
         return self._call("__concoordinit__", email, salt, digest)
@@ -150,6 +157,7 @@ class User(concoord.Proxy):
 class AsyncUser(concoord.aio.Proxy):
     __slots__ = ()
     _class = "tickets.User"
+    _reads = {"password"}
 
     def __concoordinit__(self, email: str, salt: bytes, digest: bytes) -> None:
         return self._call("__concoordinit__", email, salt, digest)

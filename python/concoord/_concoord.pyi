@@ -199,6 +199,9 @@ class Client:
         """Send calls together, for a thread that waits for their results."""
     def interface(self) -> _Interface:
         """Ask the replicas for the interface of the object."""
+    @property
+    def proxy(self) -> type | None:
+        """The class of the proxy that uses this client, if it is known."""
     def with_class_name(self, class_name: str, /) -> Client:
         """Return a client for the same object, under another name of its class."""
     @property
@@ -248,8 +251,11 @@ class UnsentCalls:
         self, client: Client, method: str, args: tuple[Any, ...], kwargs: dict[str, Any] | None, /
     ) -> int:
         """Encode a call of the client's object, and return the bytes of its arguments."""
-    def send(self) -> SentCalls:
-        """Send the calls with one write, and start again without calls."""
+    def send(self, *, is_ordered: bool) -> SentCalls:
+        """Send the calls with one write, and start again without calls.
+
+        Ordered calls keep their place in the batch. The replicas log them even if they only read.
+        """
     def check_session(self) -> None:
         """Raise `SessionExpiredError` if the session in which calls were sent has ended."""
 

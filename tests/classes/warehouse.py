@@ -14,6 +14,9 @@ class Shelf:
         self.items.append(item)
         return len(self.items)
 
+    def length(self):
+        return len(self.items)
+
     def itself(self):
         return self
 
@@ -30,6 +33,31 @@ class Shelf:
     @concoord.readonly
     def count(self):
         return len(self.items)
+
+
+class Book:
+    shelf = "main"
+
+    def __init__(self):
+        self.lost = None
+        self.flags = []
+
+    def flag(self):
+        self.flags.append("lost")
+
+    def lose(self):
+        self.lost = "today"
+
+    @concoord.readonly
+    def lost_since(self):
+        return self.lost
+
+    @property
+    def loss(self):
+        return self.lost
+
+    def __getitem__(self, name):
+        return vars(self)[name]
 
 
 class Product:

@@ -10,14 +10,14 @@ import subprocess
 
 import pytest
 from support.paths import CONCOORD
-from warehouse import Shelf
+from warehouse import Book, Shelf
 
 import concoord
 from concoord import aio
 from concoord._base.batch_block import OPEN_PIECES_MAX, PIECE_CALLS_MAX
 from concoord.exception import SessionExpiredError, TransactionError
-from concoord.proxy import Counter
-from concoord.testing import Cluster
+from concoord.proxy import Counter, Map
+from concoord.testing import Cluster, LocalObjects
 
 pytestmark = pytest.mark.cluster
 
@@ -29,10 +29,10 @@ MANY = (OPEN_PIECES_MAX + 1) * PIECE_CALLS_MAX + 10
 def address(request, tmp_path_factory):
     if request.param == "folder":
         folder = str(tmp_path_factory.mktemp("batches") / "data")
-        with contextlib.closing(concoord.open(folder, Shelf)):
+        with contextlib.closing(concoord.open(folder, Book, Shelf)):
             yield folder
     else:
-        with Cluster(3, [Shelf]) as cluster:
+        with Cluster(3, [Book, Shelf]) as cluster:
             yield cluster.address
 
 
@@ -141,3 +141,93 @@ def test_no_kind_of_batch_goes_on_after_a_restore(address, db, tmp_path):
     with db.batch():
         db.get(Shelf, f"{prefix}-new").put(1)
     assert list(db.objects(Shelf, prefix)) == [f"{prefix}-new"]
+
+
+READS = {
+    "attribute": lambda book: book.lost,
+    "property": lambda book: book.loss,
+    "item": lambda book: book["lost"],
+    "method": lambda book: book.lost_since(),
+}
+
+
+def flag_lost_books(db, read):
+    books = [db.get(Book, next(NAMES)) for _ in range(3)]
+    with db.batch() as batch:
+        books[1].lose()
+        for book in books:
+            if read(book) is not None:
+                book.flag()
+    assert [book.flags for book in books] == [[], ["lost"], []]
+    assert batch.results == [None, None, "today", None, None]
+
+
+@pytest.mark.parametrize("read", READS)
+def test_read_returns_its_value(db, read):
+    flag_lost_books(db, READS[read])
+
+
+@pytest.mark.parametrize("read", READS)
+def test_read_of_local_objects_returns_its_value(read):
+    flag_lost_books(LocalObjects(Book), READS[read])
+
+
+@pytest.mark.parametrize("read", READS)
+def test_awaited_read_returns_its_value(address, read):
+    async def main():
+        with contextlib.closing(aio.open(address)) as db:
+            books = [db.get(Book, next(NAMES)) for _ in range(3)]
+            async with db.batch() as batch:
+                await books[1].lose()
+                for book in books:
+                    if await READS[read](book) is not None:
+                        await book.flag()
+            assert [await book.flags for book in books] == [[], ["lost"], []]
+            assert batch.results == [None, None, "today", None, None]
+
+    asyncio.run(main())
+
+
+def test_read_that_is_not_awaited_at_once_keeps_its_place(address):
+    async def main():
+        with contextlib.closing(aio.open(address)) as db:
+            counter = db.get(aio.Counter, next(NAMES))
+            async with db.batch() as batch:
+                early = counter.get()
+                counter.increment()
+                assert (await early, await counter.get()) == (0, 1)
+                with pytest.raises(TransactionError, match="in the block itself"):
+                    await asyncio.gather(counter.get())
+                counter.increment()
+            assert batch.results == [0, None, 1, 1, None]
+
+    asyncio.run(main())
+
+
+def test_each_kind_of_proxy_knows_its_reads(db):
+    name = next(NAMES)
+    values = db.get(Map, name)
+    known = concoord.proxy_for(Book)(session=db, name=name)
+    with db.batch():
+        assert (values.get("key"), known.lost_since()) == (None, None)
+        values.put("key", 1)
+        assert (list(values), len(values), "key" in values) == (["key"], 1, True)
+    with concoord.connect(db._client.bootstrap, cls="warehouse.Book", name=name) as described:
+        for block in described.session.batch(), described.batch():
+            with block:
+                described.lose()
+                assert described.lost_since() == "today"
+
+
+def test_read_raises_at_once_and_has_one_place_in_the_results(db):
+    book = db.get(Book, next(NAMES))
+    with db.batch() as batch:
+        with pytest.raises(KeyError) as caught:
+            book["missing"]
+        # The proxy needs a second call for a constant of the class.
+        assert book.shelf == "main"
+        book.flag()
+        with pytest.raises(TypeError, match="would be lost"):
+            book.flags.clear()
+        assert concoord.fields(book)["lost"] is None
+    assert batch.results == [caught.value, "main", None, ["lost"], concoord.fields(book)]

@@ -153,7 +153,7 @@ def test_search_in_the_block_sees_the_earlier_calls(db):
     ("mistake", "message"),
     [
         (lambda db, shelf: shelf.put(1) + 1, r"no result yet.*results\[0\]"),
-        (lambda db, shelf: shelf.put([shelf.count()]), "no result yet"),
+        (lambda db, shelf: shelf.put([shelf.itself()]), "no result yet"),
         (lambda db, shelf: db.batch().__enter__(), "another batch can't be used"),
         (lambda db, shelf: db.transaction().__enter__(), "transaction can't .* of a batch"),
         (lambda db, shelf: concoord.remove(shelf, wait=True), "can't be used in .* a batch"),
@@ -233,7 +233,8 @@ def test_token_is_checked_for_each_call(cluster, tmp_path):
     with concoord.Session(f"{cluster.address}?key={token}") as limited:
         with pytest.raises(AccessDeniedError), limited.batch() as batch:  # noqa: PT012
             limited.get(Shelf, "seen").put(1)
-            limited.get(Shelf, "hidden").count()
+            with pytest.raises(AccessDeniedError):
+                limited.get(Shelf, "hidden").count()
             limited.get(Shelf, "seen").count()
             limited.get(Shelf, "own").put(1)
         assert [type(it) for it in batch.results[:2]] == [AccessDeniedError] * 2
@@ -252,7 +253,7 @@ def test_large_calls_make_short_pieces(session):
 def test_batch_keeps_only_the_results_of_ended_calls(session):
     def call_many(count):
         for _ in range(count):
-            session.get(Shelf, next(NAMES)).count()
+            concoord.remove(session.get(Shelf, next(NAMES)))
         return tracemalloc.get_traced_memory()[0]
 
     count = 16 * PIECE_CALLS_MAX
@@ -324,10 +325,10 @@ def test_asyncio_batch_has_searches_creations_and_calls_that_are_not_awaited(clu
                 async for row in db.find(Product.by_code, prefix):
                     await db.get(Product, row.name).sell()
                 assert [name async for name in db.objects(Product, prefix)] == [prefix]
-                await asyncio.gather(shelf.put("a"), db.get(aio.Counter, prefix).get())
+                await asyncio.gather(shelf.put("a"), db.get(aio.Counter, prefix).increment())
                 for number in range(MANY):
                     shelf.put(number)
-            assert batch.results == [True, 1, 1, 0, *range(2, MANY + 2)]
+            assert batch.results == [True, 1, 1, None, *range(2, MANY + 2)]
 
     asyncio.run(main())
 
@@ -362,7 +363,8 @@ def test_calls_run_once_and_in_order_through_failovers_and_an_outage_stops_the_b
                 if number % (3 * UNDER_WAY_MAX) == UNDER_WAY_MAX:
                     leader = cluster.leader
                 shelf.put(number)
-                shelf.count()
+                # This method is not read-only, so the batch does not wait for it.
+                shelf.length()
                 # Calls are under way now, since the search for the leader is long past.
                 if number % (3 * UNDER_WAY_MAX) == 2 * UNDER_WAY_MAX:
                     leader.kill()

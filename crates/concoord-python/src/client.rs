@@ -71,6 +71,8 @@ pub(crate) struct Client {
     /// The number that identifies the caller to the cluster, if the caller is not the calling
     /// thread.
     thread: Option<u64>,
+    /// The class of the proxy that uses this client, if it is known.
+    #[pyo3(get)]
     proxy: Option<Py<PyType>>,
     /// Whether gevent or eventlet is active. Native code must not block then, because that would
     /// stop all green threads.

@@ -4,6 +4,8 @@ The batch adds each call to its *unsent piece*. When that piece is full, the nex
 it. The program goes on while the cluster runs the piece, but only a few pieces may be open at a
 time. So the batch needs the same memory for any number of calls, apart from its results.
 
+A read sends the unsent piece, and waits for its own result, which the program may test at once.
+
 A session and `LocalObjects` share this flow, so a unit test also sees calls get dropped.
 """
 
@@ -11,9 +13,12 @@ from __future__ import annotations
 
 import abc
 import collections
+import functools
+import itertools
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from concoord._base.block import Block, Placeholder, outside_of_block
+from concoord._base.facets import BeyondReachError
 from concoord._base.interface import CREATE
 from concoord.exception import (
     CallTimeoutError,
@@ -69,8 +74,9 @@ class BatchBlock(Block):
 
     NOUN = "batch"
     NO_RESULT = (
-        "a call in a batch has no result yet. It is in `results[{position}]` after the block. To "
-        "decide by a result, make the call before the block, or decide in a method"
+        "this call in a batch has no result yet. It is in `results[{position}]` after the block. "
+        "To decide by a result, make the call before the block, decide in a method, or mark a "
+        "method that changes nothing with @concoord.readonly"
     )
 
     results: list[Any]
@@ -85,7 +91,10 @@ class BatchBlock(Block):
         """For each call of the unsent piece: the function that converts its result, if any."""
         self._unsent_bytes = 0
         self._open: collections.deque[_OpenPiece] = collections.deque()
-        self._first_error: BaseException | None = None
+        self._errors: dict[int, BaseException] = {}
+        """The exceptions of the calls that have raised, by their positions in `results`."""
+        self._delivered_errors: set[int] = set()
+        """The positions of the exceptions that reads have raised in the block."""
         self._stopping_error: BaseException | None = None
 
     @abc.abstractmethod
@@ -93,24 +102,34 @@ class BatchBlock(Block):
         """Add a call to the unsent piece, and return the bytes of its arguments."""
 
     @abc.abstractmethod
-    def _send_calls(self) -> Replies:
-        """Send the calls that `_add_call` has got since the last piece."""
+    def _is_read(self, callee: Any, method: str) -> bool:
+        """Return whether the program needs the result of this call at once."""
+
+    @abc.abstractmethod
+    def _send_calls(self, *, is_ordered: bool) -> Replies:
+        """Send the calls that `_add_call` has got since the last piece.
+
+        Unless `is_ordered` is set, they may overtake other calls, which lets a read avoid the log.
+        """
 
     @abc.abstractmethod
     def _check_session(self) -> None:
         """Raise an error if the session in which the batch has sent calls has ended."""
 
     def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Any:
-        """Add a call. If the unsent piece is full, first send that."""
-        self._check_owner()
-        # A full piece waits for the next call, because `convert_last_result` may still follow.
-        if self._is_full():
-            self._send_piece()
-        self._check_not_stopped()
-        self._unsent_bytes += self._add_call(callee, method, args, kwargs)
-        self._unsent.append(_was_created if method == CREATE else None)
-        self._count += 1
-        return Placeholder(self, self._count - 1)
+        """Add a call, and return its placeholder. For a read, wait, and return its result."""
+        position = self._add(callee, method, args, kwargs)
+        if not self._is_read(callee, method):
+            return Placeholder(self, position)
+        self.catch_up(is_ordered=not self._is_alone(position))
+        return self._deliver(position)
+
+    def join_awaited(self, callee: Any, method: str, args: Any, kwargs: Any) -> Any:
+        """Add a call, and return its placeholder. For a read, `await` returns the result."""
+        position = self._add(callee, method, args, kwargs)
+        if not self._is_read(callee, method):
+            return Placeholder(self, position)
+        return Placeholder(self, position, functools.partial(self._await_read, position))
 
     async def await_room(self) -> None:
         """Let other asyncio tasks run until the next call would not block the event loop."""
@@ -122,24 +141,28 @@ class BatchBlock(Block):
         """Return the placeholder of the last call. In a batch, each creation has a result."""
         return Placeholder(self, self._count - 1)
 
-    def convert_last_result(self, convert: Callable[[Any], Any]) -> None:
-        """Pass the result of the call that was just added through a function."""
+    def convert_last_result(self, joined: Any, convert: Callable[[Any], Any]) -> Any:
+        """Pass the result of the call that was just added through a function, now or later."""
+        if type(joined) is not Placeholder:
+            self.results[-1] = convert(joined)
+            return self.results[-1]
         if self._unsent[-1] is None:
             self._unsent[-1] = convert
+        return joined
 
-    def catch_up(self) -> None:
-        """Run all calls so far, so that a search in the block sees their changes."""
+    def catch_up(self, *, is_ordered: bool = True) -> None:
+        """Run all calls so far, so that a read or a search in the block sees their changes."""
         self._check_owner()
-        self._send_piece()
+        self._send_piece(is_ordered=is_ordered)
         self._wait(open_pieces=0)
         self._check_not_stopped()
         self._check_session()
 
-    async def catch_up_awaited(self) -> None:
+    async def catch_up_awaited(self, *, is_ordered: bool = True) -> None:
         """Do what `catch_up` does, and let other tasks run while it waits."""
         self._check_owner()
         await self._await_open_pieces()
-        self._send_piece()
+        self._send_piece(is_ordered=is_ordered)
         await self._wait_awaited(open_pieces=0)
         self._check_not_stopped()
         self._check_session()
@@ -176,6 +199,40 @@ class BatchBlock(Block):
         if kind is None:
             self._raise_error()
 
+    def _add(self, callee: Any, method: str, args: Any, kwargs: Any) -> int:
+        """Add a call, and return its position. If the unsent piece is full, first send that."""
+        self._check_owner()
+        # A full piece waits for the next call, because `convert_last_result` may still follow.
+        if self._is_full():
+            self._send_piece()
+        self._check_not_stopped()
+        self._unsent_bytes += self._add_call(callee, method, args, kwargs)
+        self._unsent.append(_was_created if method == CREATE else None)
+        self._count += 1
+        return self._count - 1
+
+    def _is_alone(self, position: int) -> bool:
+        """Return whether all calls before this one have ended, and none follows it."""
+        return len(self.results) == position == self._count - 1
+
+    async def _await_read(self, position: int) -> Any:
+        if position >= len(self.results):
+            await self.catch_up_awaited(is_ordered=not self._is_alone(position))
+        return self._deliver(position)
+
+    def _deliver(self, position: int) -> Any:
+        """Return the result of a read that has ended, or raise its exception."""
+        error = self._errors.get(position)
+        if error is None:
+            return self.results[position]
+        if isinstance(error, BeyondReachError) and position == self._count - 1:
+            # The proxy repeats the read with a greater reach, and that call takes this position.
+            del self._errors[position], self.results[position]
+            self._count -= 1
+        else:
+            self._delivered_errors.add(position)
+        raise error
+
     def _end_block(self, kind: type[BaseException] | None) -> bool:
         """Stop collecting calls. Return whether to wait for those that were sent."""
         is_own_context = self._close()
@@ -190,7 +247,7 @@ class BatchBlock(Block):
     def _is_full(self) -> bool:
         return len(self._unsent) >= PIECE_CALLS_MAX or self._unsent_bytes >= PIECE_BYTES_MAX
 
-    def _send_piece(self) -> None:
+    def _send_piece(self, *, is_ordered: bool = True) -> None:
         """Send the unsent piece as soon as there is room for it, unless the batch has stopped."""
         self._wait(open_pieces=OPEN_PIECES_MAX - 1)
         if not self._unsent or self._stopping_error is not None:
@@ -200,7 +257,8 @@ class BatchBlock(Block):
         self._unsent_bytes = 0
         try:
             with outside_of_block():
-                self._open.append(_OpenPiece(self._send_calls(), conversions))
+                replies = self._send_calls(is_ordered=is_ordered)
+                self._open.append(_OpenPiece(replies, conversions))
         except BaseException as error:
             # The piece is lost. Even if the program catches the error, no later call may run.
             self._stopping_error = error
@@ -212,7 +270,9 @@ class BatchBlock(Block):
             piece = self._open[0]
             # The call of a signal handler or a finalizer must not join the batch at this moment.
             with outside_of_block():
-                results = list(map(self._result, piece.replies.wait(), piece.conversions))
+                outcomes = piece.replies.wait()
+                positions = itertools.count(len(self.results))
+                results = list(map(self._result, positions, outcomes, piece.conversions))
             self._open.popleft()
             self.results += results
 
@@ -230,13 +290,12 @@ class BatchBlock(Block):
             self._starting_watches.clear()
         await self._wait_awaited(open_pieces=OPEN_PIECES_MAX - 1)
 
-    def _result(self, outcome: Outcome, convert: Callable[[Any], Any] | None) -> Any:
+    def _result(self, position: int, outcome: Outcome, convert: Callable[[Any], Any] | None) -> Any:
         """Return what `results` gets for a call, and remember an error for the end of the block."""
         is_raised, value = outcome
         if not is_raised:
             return value if convert is None else convert(value)
-        if self._first_error is None:
-            self._first_error = value
+        self._errors[position] = value
         if self._stopping_error is None and isinstance(value, STOPPING_ERRORS):
             self._stopping_error = value
         return value
@@ -249,8 +308,9 @@ class BatchBlock(Block):
         # A program that catches only the errors of its methods must not miss that calls are lost.
         self._check_not_stopped()
         self._check_session()
-        if self._first_error is not None:
-            raise self._first_error
+        for position, error in self._errors.items():
+            if position not in self._delivered_errors:
+                raise error
 
     def _cancel(self) -> None:
         """Drop the unsent piece, and give up the open ones."""

@@ -20,7 +20,7 @@ from concoord._base.old_names import keep_old_name
 from concoord.exception import FailedCall, TransactionError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Iterator
+    from collections.abc import Awaitable, Callable, Generator, Iterator
     from typing import Self
 
 _block: contextvars.ContextVar[Block | None] = contextvars.ContextVar("transaction", default=None)
@@ -75,15 +75,26 @@ class Placeholder:
     Any attempt to use it as the real result raises `TransactionError`.
     """
 
-    __slots__ = ("_block", "_position")
+    __slots__ = ("_block", "_position", "_read")
 
-    def __init__(self, block: Block, position: int) -> None:
-        """Stand for the result at this position of the block's `results`."""
+    def __init__(
+        self, block: Block, position: int, read: Callable[[], Awaitable[Any]] | None = None
+    ) -> None:
+        """Stand for the result at this position of the block's `results`.
+
+        `read` waits for that result, if `await` has to return it.
+        """
         self._block = block
         self._position = position
+        self._read = read
 
-    def __await__(self) -> Generator[Any, None, Self]:
-        """Wait until the block has room for another call. This call has joined it already."""
+    def __await__(self) -> Generator[Any, None, Any]:
+        """Wait for the value of a read in a batch, or else until the block has room for a call.
+
+        This call has joined the block already.
+        """
+        if self._read is not None:
+            return (yield from self._read().__await__())
         yield from self._block.await_room().__await__()
         return self
 
@@ -143,10 +154,13 @@ class Block(abc.ABC):
 
     @abc.abstractmethod
     def join(self, callee: Any, method: str, args: Any, kwargs: Any) -> Any:
-        """Add a call and return its placeholder, or raise an error if it can't join this block."""
+        """Add a call, or raise an error if it can't join this block.
 
-    async def join_awaited(self, callee: Any, method: str, args: Any, kwargs: Any) -> Any:
-        """Do what `join` does, but let other asyncio tasks run if the call has to wait."""
+        Return its placeholder, or its result if the block waits for that.
+        """
+
+    def join_awaited(self, callee: Any, method: str, args: Any, kwargs: Any) -> Any:
+        """Do what `join` does, but leave the waiting to an `await` of what this returns."""
         return self.join(callee, method, args, kwargs)
 
     async def await_room(self) -> None:  # noqa: B027 - only a batch has to wait
@@ -157,8 +171,11 @@ class Block(abc.ABC):
         """Return the placeholder for the call of `concoord.create` that was just added."""
 
     @abc.abstractmethod
-    def convert_last_result(self, convert: Callable[[Any], Any]) -> None:
-        """Pass the result of the call that was just added through a function."""
+    def convert_last_result(self, joined: Any, convert: Callable[[Any], Any]) -> Any:
+        """Pass the result of the call that was just added through a function.
+
+        `joined` is what `join` has returned for it. Return what its caller gets in place of that.
+        """
 
     def _is_owner(self) -> bool:
         """Return whether the running thread and task have opened this block."""
@@ -245,10 +262,11 @@ class TransactionBlock(Block):
         self._count += 1
         return Placeholder(self, self._count - 1)
 
-    def convert_last_result(self, convert: Callable[[Any], Any]) -> None:
-        """Pass the result of the call that was just added through a function."""
+    def convert_last_result(self, joined: Any, convert: Callable[[Any], Any]) -> Any:
+        """Pass the result of the call that was just added through a function, once it arrives."""
         if (position := self._described[-1][0]) is not None:
             self._conversions[position] = convert
+        return joined
 
     def _add(self, call: Any, target: tuple[str, str], method: str) -> Placeholder:
         """Add a call. The creation of an object has no result."""

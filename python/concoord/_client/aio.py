@@ -155,7 +155,7 @@ class Proxy(BaseProxy):
         if (block := open_block()) is not None:
             if self._starting_watch is not None:
                 block._starting_watches.add(self._starting_watch)  # noqa: SLF001 - private to users, not to this package
-            return block.join(class_identity.hosted(self._client), method, args, kwargs)
+            return block.join_awaited(class_identity.hosted(self._client), method, args, kwargs)
         if tracing.is_on():
             send = functools.partial(self._send, method, args, kwargs)
             return tracing.awaited(self._client, self._class, method, send)

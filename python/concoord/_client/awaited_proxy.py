@@ -11,7 +11,7 @@ import typing
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar
 
 from concoord._base import hooks
-from concoord._base.block import open_block
+from concoord._base.block import TransactionBlock, open_block
 from concoord._base.facets import BINARY, OPERATORS, BeyondReachError, has_operator
 from concoord._client import class_identity, loop_calls, tracing
 from concoord._client.object_proxy import (
@@ -117,7 +117,7 @@ class AwaitedProxy(BaseObjectProxy, Generic[T_co]):
         # would be lost if the program does not await it.
         if (block := open_block()) is not None:
             class_identity.settle(self)
-            return block.join(self._client, method, args, kwargs)
+            return block.join_awaited(self._client, method, args, kwargs)
         return self._send(method, args, kwargs)
 
     async def _send(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -151,7 +151,7 @@ class AwaitedProxy(BaseObjectProxy, Generic[T_co]):
                 return functools.partial(_call, self, forwarding.method_for(cls, name))
             if (method := forwarding.public_method(cls, name)) is not None:
                 return functools.partial(_call, self, method)
-            if open_block() is not None:
+            if isinstance(open_block(), TransactionBlock):
                 return _read(self, name, forwarding.reads_of(cls, name)[0])
             return Attribute(self, name)
 

@@ -11,7 +11,7 @@ import collections.abc
 import itertools
 from typing import TYPE_CHECKING, Any
 
-from concoord._base.block import refuse_in_block
+from concoord._base.block import refuse_in_transaction
 from concoord._base.facets import MISSING, Facet, Reach, declared, reach_of
 from concoord._base.program_warnings import show
 from concoord.exception import AccessDeniedError, NoSuchMethodError, ResultTooLargeError
@@ -28,7 +28,7 @@ Such a run suggests that `__getitem__` returns a default for every key, so the l
 
 def iterate(proxy: Any) -> Iterator[Any]:
     """Return an iterator over the items of a proxy's object. This is the proxy's `__iter__`."""
-    refuse_in_block("a loop over a proxy")
+    refuse_in_transaction("a loop over a proxy")
     cls = proxy._concoord_class  # noqa: SLF001 - private to users, not to this package
     if cls is not None and declared(cls, "__iter__") is None:
         raise TypeError(f"{cls.__name__!r} object is not iterable")

@@ -232,7 +232,7 @@ class Proxy(BaseProxy):
 
         The calls run in order, and each call runs exactly once. The end of the block sends them. If
         calls raise exceptions, all calls still run, and the end of the block raises the first
-        exception.
+        exception. A read-only call first runs the earlier calls, and returns its real result.
 
         `Session.batch` also takes calls of several objects. If the object's class has its own
         method `batch`, use `concoord.batch`.
@@ -452,6 +452,7 @@ def connect(bootstrap: str, timeout: Duration = 60, *, cls: str = "", name: str 
         client.close()
         raise
     proxy = described_class.__new__(described_class)
+    client = client.object(described_class, name).with_class_name(client.class_name)
     proxy._own_session(client)  # noqa: SLF001 - it connected before its class was known
     return proxy
 

@@ -594,8 +594,9 @@ class Session:
         [5, 5]
 
         Use a batch to load or change many objects. The block may have any number of calls, of any
-        objects of this session. Each call returns only a placeholder. The calls run in order, and
-        each call runs exactly once.
+        objects of this session. The calls run in order, and each call runs exactly once. A write
+        returns only a placeholder. An attribute, an expression such as `len(cart)`, or a read-only
+        method waits for the earlier calls, and returns its real result or raises its exception.
 
         A batch is not atomic: a call that raises an exception stops no other call. The end of the
         block waits for all calls, and then raises the first exception. If your code in the block

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from concoord._base.batch_block import BatchBlock
 from concoord._base.block import outside_of_block
 from concoord._base.interface import FIND
+from concoord._base.reads import is_read
 from concoord._client.green import wait_readable
 from concoord._client.object_names import LIST
 from concoord._concoord import Client, UnsentCalls
@@ -42,7 +43,8 @@ class Batch(BatchBlock):
     [ValueError('not enough money'), 10]
 
     After the block, `results` is a list with the result or the exception of each call, in the order
-    of the calls. If calls have raised exceptions, the end of the block raises the first exception.
+    of the calls. If calls have raised exceptions, the end of the block raises the first exception
+    that no read has raised in the block.
     """
 
     def __init__(self, client: Client) -> None:
@@ -67,12 +69,15 @@ class Batch(BatchBlock):
         with outside_of_block():
             return callee.call(method, *args, **(kwargs or {}))
 
-    async def join_awaited(self, callee: Any, method: str, args: Any, kwargs: Any) -> Any:
-        """Do what `join` does, and let other tasks run while it waits."""
+    def join_awaited(self, callee: Any, method: str, args: Any, kwargs: Any) -> Any:
+        """Add a call, or return the coroutine of a search."""
+        if method not in SEARCHES:
+            return super().join_awaited(callee, method, args, kwargs)
+        return self._search(callee, method, args, kwargs)
+
+    async def _search(self, callee: Any, method: str, args: Any, kwargs: Any) -> Any:
         from concoord._client.loop_calls import call  # it imports asyncio
 
-        if method not in SEARCHES:
-            return await self.join(callee, method, args, kwargs)
         await self.catch_up_awaited()
         with outside_of_block():
             return await call(callee, method, args, kwargs)
@@ -88,8 +93,13 @@ class Batch(BatchBlock):
                 raise error.__cause__ from None
             raise
 
-    def _send_calls(self) -> _Replies:
-        return _Replies(self._calls.send())
+    def _is_read(self, callee: Any, method: str) -> bool:
+        # A proxy that lacks the hosted class lists the read-only methods itself.
+        is_listed = method in getattr(callee.proxy, "_reads", ())
+        return is_listed or is_read(method, getattr(callee.proxy, "_concoord_class", None))
+
+    def _send_calls(self, *, is_ordered: bool) -> _Replies:
+        return _Replies(self._calls.send(is_ordered=is_ordered))
 
     def _check_session(self) -> None:
         self._calls.check_session()

@@ -40,7 +40,7 @@ def class_source(interface: Interface, style: Style, prefix: str = "") -> str:
     lines = [f"class {prefix}{class_name(interface)}({style.base}):"]
     body = [_doc_source(interface.doc)] if interface.doc else []
     if not style.stub:
-        body.append(f"__slots__ = ()\n_class = {_quoted(interface.name)}")
+        body.append("\n".join(_attributes_source(interface)))
     omitted = NEVER_CALLED + (NEVER_AWAITED if style.is_awaited else ())
     methods = {method.name: method for method in interface.methods if method.name not in omitted}
     body += [_method_source(method, style) for method in methods.values()]
@@ -65,6 +65,18 @@ def checked(name: str) -> str:
         message = f"{name!r} is not a valid name in Python"
         raise ValueError(message)
     return name
+
+
+def _attributes_source(interface: Interface) -> Iterator[str]:
+    """Yield the lines of the class attributes. A batch waits for the methods in `_reads`."""
+    yield "__slots__ = ()"
+    yield f"_class = {_quoted(interface.name)}"
+    reads = ", ".join(f'"{checked(it.name)}"' for it in interface.methods if it.read_only)
+    if reads:
+        line = f"_reads = {{{reads}}}"
+        yield from textwrap.wrap(
+            line, LINE_CHARS_MAX - 4, subsequent_indent="    ", break_long_words=False
+        )
 
 
 def _quoted(name: str) -> str:

@@ -27,6 +27,7 @@ from concoord._base.interface import (
     needed_by,
 )
 from concoord._base.no_fork import one_local_step
+from concoord._base.reads import is_read
 from concoord._base.search import Search, only_name
 from concoord._client.blocking import finish
 from concoord._client.search_pages import Pages
@@ -578,7 +579,11 @@ class _Batch(BatchBlock):
         self._calls.append(Call(key, method, guard, Arguments(args, kwargs)))
         return 0
 
-    def _send_calls(self) -> _Ended:
+    def _is_read(self, callee: Any, method: str) -> bool:
+        _, key, _ = callee
+        return is_read(method, self._objects._hosted[key.class_name].cls)  # noqa: SLF001 - the class is in this module
+
+    def _send_calls(self, *, is_ordered: bool) -> _Ended:
         calls = self._calls
         self._calls = []
         return _Ended([self._outcome(call) for call in calls])

@@ -31,6 +31,7 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
     _call: Any
     _client: Any
     _awaited_result: Any
+    _reads = frozenset({"counts", "find", "outcome", "show", "workers"})
 
     def find(
         self,

@@ -17,7 +17,7 @@ import uuid
 from typing import TYPE_CHECKING, Any, NoReturn, SupportsIndex
 
 from concoord._base import rules
-from concoord._base.block import Placeholder, open_block
+from concoord._base.block import Placeholder, TransactionBlock, open_block
 from concoord._base.facets import (
     BINARY,
     IN_PLACE,
@@ -58,7 +58,7 @@ _AT_ONCE = {
     "__len__", "__contains__", "__iter__", "__reversed__", "__format__", "__int__", "__float__",
     "__complex__", "__index__",
 }  # fmt: skip
-"""Python needs the results of these operators at once, so a batch can't delay them."""
+"""Python needs the results of these operators at once, so the batch of one proxy refuses them."""
 
 
 class Forwarding:
@@ -122,7 +122,7 @@ def reads_of(cls: type, name: str) -> list[str]:
     least = Reach.STORED
     if kind is Kind.PROPERTY:
         least = reach_of(cls, name)
-    elif open_block() is not None:
+    elif isinstance(open_block(), TransactionBlock):
         # A transaction can't repeat a call with a greater reach (how much the call may do), so the
         # first call must be allowed enough.
         is_dynamic = kind is Kind.NOTHING and has_operator(cls, "__getattr__")
@@ -154,12 +154,9 @@ def received_attribute(proxy: Any, name: str, call_of: Callable[..., Any], value
 
 
 def converted(result: Any, convert: Callable[[Any], Any]) -> Any:
-    """Return `convert(result)`. In a transaction, convert the result only once it has arrived."""
-    block = result._block if type(result) is Placeholder else None  # noqa: SLF001 - of this package
-    if block is None:
-        return convert(result)
-    block.convert_last_result(convert)
-    return result
+    """Return `convert(result)`. In a transaction or a batch, also convert it for `results`."""
+    block = result._block if type(result) is Placeholder else open_block()  # noqa: SLF001 - of this package
+    return convert(result) if block is None else block.convert_last_result(result, convert)
 
 
 def call(proxy: Forwarding, method: str, /, *args: Any, **kwargs: Any) -> Any:

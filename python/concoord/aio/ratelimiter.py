@@ -32,6 +32,7 @@ class RateLimiter(Proxy):
     __slots__ = ("_limit",)
 
     _class = rate_limits.CLASS
+    _reads = frozenset({"remaining"})
 
     def __init__(
         self,

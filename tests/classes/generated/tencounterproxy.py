@@ -24,6 +24,7 @@ class TenCounter(concoord.Proxy):
 
     __slots__ = ()
     _class = "tencounter.TenCounter"
+    _reads = {"getvalue"}
 
     def __concoordinit__(self, value: int = 0) -> None:
         """Start from `value`."""

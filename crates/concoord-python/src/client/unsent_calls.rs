@@ -50,9 +50,12 @@ impl UnsentCalls {
         Ok(bytes)
     }
 
-    /// Sends the collected calls with one write, and starts again without calls.
-    fn send(&mut self, py: Python<'_>) -> PyResult<SentCalls> {
-        let calls = self.calls.drain(..).map(|call| call.in_batch(&self.session).ordered());
+    /// Sends the collected calls with one write, and starts again without calls. Ordered calls keep
+    /// their place in the batch. For that, the replicas log them even if they only read.
+    #[pyo3(signature = (*, is_ordered))]
+    fn send(&mut self, py: Python<'_>, is_ordered: bool) -> PyResult<SentCalls> {
+        let calls = self.calls.drain(..).map(|call| call.in_batch(&self.session));
+        let calls = calls.map(|call| if is_ordered { call.ordered() } else { call });
         SentCalls::new(py, &self.client, calls.collect())
     }
 

@@ -1,0 +1,23 @@
+"""Tells which calls a program makes for their value.
+
+No placeholder can stand for such a value, since Python lets no object intercept `is None`.
+"""
+
+from __future__ import annotations
+
+from concoord._base.facets import IN_PLACE, OPERATORS, Facet, Reach, reach_of
+
+_VALUE_OPERATORS = OPERATORS - IN_PLACE - {"__setitem__", "__delitem__", "__call__"}
+
+
+def is_read(method: str, hosted: type | None) -> bool:
+    """Return whether a call reads an attribute, computes an expression, or runs a read-only method.
+
+    Without the hosted class, no ordinary method counts as read-only.
+    """
+    if ":" in method:
+        reach, name, is_called = Facet.of(method)
+        return reach is not Reach.WRITE or not is_called or name in _VALUE_OPERATORS
+    if method in _VALUE_OPERATORS:
+        return True
+    return hosted is not None and reach_of(hosted, method) is Reach.READ
