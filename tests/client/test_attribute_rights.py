@@ -39,6 +39,8 @@ WRITES = {
     "method in C": lambda db: db.get(Stock).clear(),
     "operator": lambda db: db.get(Stock).__setitem__(1, 2),
 }
+VALUES = {"attribute", "property", "constant", "iteration", "unmarked property"}
+"""A transaction refuses these, whatever the rights."""
 
 numbers = itertools.count()
 
@@ -85,18 +87,23 @@ def session_with(address, tmp_path):
 def test_facets_need_both_rights(session_with, rights, allowed):
     db = session_with(rights)
     alone = set()
+    batched = set()
     together = set()
     for name, use in (STORED | READS | WRITES).items():
         with contextlib.suppress(AccessDeniedError):
             use(db)
             alone.add(name)
-        if name != "iteration":
+        with contextlib.suppress(AccessDeniedError):
+            with db.batch():
+                use(db)
+            batched.add(name)
+        if name not in VALUES:
             with contextlib.suppress(AccessDeniedError):
                 with db.transaction():
                     use(db)
                 together.add(name)
-    assert alone == set(allowed)
-    assert together == set(allowed) - {"iteration"}
+    assert alone == batched == set(allowed)
+    assert together == set(allowed) - VALUES
 
 
 def test_error_names_the_right_and_methods_need_none(session_with):

@@ -231,3 +231,24 @@ def test_read_raises_at_once_and_has_one_place_in_the_results(db):
             book.flags.clear()
         assert concoord.fields(book)["lost"] is None
     assert batch.results == [caught.value, "main", None, ["lost"], concoord.fields(book)]
+
+
+def refuse_lookups(db):
+    book = db.get(Book, next(NAMES))
+    for read in "attribute", "property", "item":
+        with pytest.raises(TransactionError, match=r"@concoord\.atomic"), db.transaction():  # noqa: PT012
+            if READS[read](book) is not None:
+                book.flag()
+    with db.transaction() as transaction:
+        book.lose()
+        book.lost_since()
+        concoord.fields(book)
+    assert transaction.results == [None, "today", {"lost": "today", "flags": []}]
+
+
+def test_transaction_refuses_attributes_and_items(db):
+    refuse_lookups(db)
+
+
+def test_transaction_of_local_objects_refuses_attributes_and_items():
+    refuse_lookups(LocalObjects(Book))

@@ -181,17 +181,14 @@ def test_endless_iterator_ends_at_the_limit_and_a_stored_one_stays(db, name):
     assert cart.next_number() == 1
 
 
-def test_transaction_takes_operators_and_attributes(db, name):
+def test_transaction_takes_operators(db, name):
     cart = same = db.get(Cart, name)
     with db.transaction() as block:
         cart += ["tea"]
         db.get(Stock, name)["tea"] = 1
-        _ = cart.items, cart.total, cart.CURRENCY
         cart.add("jam")
     assert cart is same
-    assert block.results == [cart, None, ["tea"], 1, "EUR", cart]
-    with pytest.raises(TypeError, match="would be lost"):
-        block.results[2].clear()
+    assert block.results == [cart, None, cart]
     with pytest.raises(KeyError), db.transaction():  # noqa: PT012
         cart[0] = "undone"
         del db.get(Stock, name)["missing"]
@@ -328,8 +325,10 @@ def test_asyncio_awaits_what_python_lets_it(address, name):
             cart[0] = "lost"
         async with db.transaction() as block:
             cart[0] = "tea"
-            await cart.items
-        assert block.results == [None, ["tea", "jam"]]
+            with pytest.raises(TransactionError, match="has no value"):
+                _ = cart.items
+            await concoord.fields(cart)
+        assert block.results[1]["items"] == ["tea", "jam"]
         assert await concoord.create(db.get(Cart, f"{name}2"), str(name))
         assert await db.one(Cart.by_owner, str(name)) == db.get(Cart, f"{name}2")
         assert await db.one(Cart.by_owner, "nobody") is None

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
 
 from concoord._base.interface import CREATE
 from concoord._base.old_names import keep_old_name
+from concoord._base.reads import is_lookup
 from concoord.exception import FailedCall, TransactionError
 
 if TYPE_CHECKING:
@@ -53,6 +54,16 @@ def refuse_in_transaction(what: str) -> None:
     """Raise `TransactionError` if the caller is inside the block of a transaction."""
     if isinstance(open_block(), TransactionBlock):
         refuse_in_block(what)
+
+
+def refuse_lookup_in_transaction() -> None:
+    """Raise `TransactionError` for the read of an attribute or an item in a transaction."""
+    if isinstance(open_block(), TransactionBlock):
+        raise TransactionError(
+            "an attribute or an item has no value in the block of a transaction, whose calls run "
+            "at its end. To decide by the value, write a method with @concoord.atomic. To get it "
+            "in `results`, call concoord.fields(proxy) or a method that returns it"
+        )
 
 
 @contextlib.contextmanager
@@ -271,6 +282,8 @@ class TransactionBlock(Block):
     def _add(self, call: Any, target: tuple[str, str], method: str) -> Placeholder:
         """Add a call. The creation of an object has no result."""
         self._check_owner()
+        if is_lookup(method):
+            refuse_lookup_in_transaction()
         position = None if method == CREATE else self._count
         self._count += position is not None
         self._calls.append(call)

@@ -5,7 +5,7 @@ No placeholder can stand for such a value, since Python lets no object intercept
 
 from __future__ import annotations
 
-from concoord._base.facets import IN_PLACE, OPERATORS, Facet, Reach, reach_of
+from concoord._base.facets import ALL_STORED, IN_PLACE, OPERATORS, Facet, Reach, reach_of
 
 _VALUE_OPERATORS = OPERATORS - IN_PLACE - {"__setitem__", "__delitem__", "__call__"}
 
@@ -21,3 +21,11 @@ def is_read(method: str, hosted: type | None) -> bool:
     if method in _VALUE_OPERATORS:
         return True
     return hosted is not None and reach_of(hosted, method) is Reach.READ
+
+
+def is_lookup(method: str) -> bool:
+    """Return whether a call reads one attribute or one item, as `cart.total` and `cart[0]` do."""
+    if ":" not in method:
+        return method == "__getitem__"
+    facet = Facet.of(method)
+    return facet.name == "__getitem__" if facet.is_called else facet != ALL_STORED

@@ -11,7 +11,7 @@ import typing
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar
 
 from concoord._base import hooks
-from concoord._base.block import TransactionBlock, open_block
+from concoord._base.block import open_block, refuse_lookup_in_transaction
 from concoord._base.facets import BINARY, OPERATORS, BeyondReachError, has_operator
 from concoord._client import class_identity, loop_calls, tracing
 from concoord._client.object_proxy import (
@@ -151,8 +151,7 @@ class AwaitedProxy(BaseObjectProxy, Generic[T_co]):
                 return functools.partial(_call, self, forwarding.method_for(cls, name))
             if (method := forwarding.public_method(cls, name)) is not None:
                 return functools.partial(_call, self, method)
-            if isinstance(open_block(), TransactionBlock):
-                return _read(self, name, forwarding.reads_of(cls, name)[0])
+            refuse_lookup_in_transaction()
             return Attribute(self, name)
 
     async def __aiter__(self: AwaitedProxy[Iterable[R]]) -> AsyncIterator[R]:

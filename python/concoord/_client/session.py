@@ -578,7 +578,7 @@ class Session:
 
         Raises:
             TransactionError: The block uses a placeholder, or makes a call that can't join, such as
-                a search or a call through another session.
+                the read of an attribute, a search or a call through another session.
             TooLargeError: The transaction has more than 1,000 calls, or more than 4 MiB of
                 arguments.
         """

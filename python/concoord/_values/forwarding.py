@@ -17,7 +17,7 @@ import uuid
 from typing import TYPE_CHECKING, Any, NoReturn, SupportsIndex
 
 from concoord._base import rules
-from concoord._base.block import Placeholder, TransactionBlock, open_block
+from concoord._base.block import Placeholder, open_block
 from concoord._base.facets import (
     BINARY,
     IN_PLACE,
@@ -118,18 +118,7 @@ def reads_of(cls: type, name: str) -> list[str]:
     The caller tries them in this order, since a class does not always show what the read needs.
     The reach says how much a call may do: read a stored attribute, run read-only code, or write.
     """
-    kind = kind_of(cls, name)
-    least = Reach.STORED
-    if kind is Kind.PROPERTY:
-        least = reach_of(cls, name)
-    elif isinstance(open_block(), TransactionBlock):
-        # A transaction can't repeat a call with a greater reach (how much the call may do), so the
-        # first call must be allowed enough.
-        is_dynamic = kind is Kind.NOTHING and has_operator(cls, "__getattr__")
-        if is_dynamic or has_operator(cls, "__getattribute__"):
-            least = Reach.WRITE
-        elif kind is Kind.CONSTANT:
-            least = Reach.READ
+    least = reach_of(cls, name) if kind_of(cls, name) is Kind.PROPERTY else Reach.STORED
     return [prefix + name for prefix in PREFIXES[least:]]
 
 
