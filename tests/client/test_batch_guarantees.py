@@ -15,7 +15,7 @@ from warehouse import Book, Shelf
 import concoord
 from concoord import aio
 from concoord._base.batch_block import OPEN_PIECES_MAX, PIECE_CALLS_MAX
-from concoord.exception import SessionExpiredError, TransactionError
+from concoord.exception import SessionExpiredError, TooLargeError, TransactionError
 from concoord.proxy import Counter, Map
 from concoord.testing import Cluster, LocalObjects
 
@@ -252,3 +252,34 @@ def test_transaction_refuses_attributes_and_items(db):
 
 def test_transaction_of_local_objects_refuses_attributes_and_items():
     refuse_lookups(LocalObjects(Book))
+
+
+TOO_LARGE = bytes(65 << 20)
+
+
+@pytest.mark.parametrize("has_one_proxy", [False, True])
+def test_call_that_is_too_large_fails_alone(db, has_one_proxy):
+    shelf = db.get(Shelf, next(NAMES))
+    batch = concoord.batch(shelf) if has_one_proxy else db.batch()
+    items = ["before", TOO_LARGE, *range(PIECE_CALLS_MAX - 2), TOO_LARGE, TOO_LARGE, "after"]
+    with pytest.raises(TooLargeError) as caught, batch:  # noqa: PT012
+        for item in items:
+            shelf.put(item)
+    assert caught.value is batch.results[1]
+    failed = [type(result) is TooLargeError for result in batch.results]
+    assert failed == [item is TOO_LARGE for item in items]
+    assert shelf.items == [item for item in items if item is not TOO_LARGE]
+
+
+def test_awaited_call_that_is_too_large_fails_alone(address):
+    async def main():
+        with contextlib.closing(aio.open(address)) as db:
+            shelf = db.get(Shelf, next(NAMES))
+            with pytest.raises(TooLargeError) as caught:  # noqa: PT012
+                async with db.batch() as batch:
+                    await shelf.put("before")
+                    assert await shelf.count() == 1
+                    await shelf.put(TOO_LARGE)
+            assert batch.results == [1, 1, caught.value]
+
+    asyncio.run(main())

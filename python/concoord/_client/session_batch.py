@@ -18,7 +18,7 @@ from concoord._base.reads import is_read
 from concoord._client.green import wait_readable
 from concoord._client.object_names import LIST
 from concoord._concoord import Client, UnsentCalls
-from concoord.exception import TransactionError
+from concoord.exception import TooLargeError, TransactionError
 
 if TYPE_CHECKING:
     from typing import Self
@@ -52,6 +52,8 @@ class Batch(BatchBlock):
         super().__init__()
         self._client = client
         self._calls = UnsentCalls(client, None)
+        self._too_large: dict[int, TooLargeError] = {}
+        """The errors of the calls that can't be sent, by their positions in the unsent piece."""
 
     async def __aenter__(self) -> Self:
         """Collect the calls of this task from now on."""
@@ -87,6 +89,10 @@ class Batch(BatchBlock):
             self._refuse_other_session()
         try:
             return self._calls.add(callee, method, args, kwargs)
+        except TooLargeError as error:
+            # The traceback would keep the arguments in memory.
+            self._too_large[len(self._unsent)] = error.with_traceback(None)
+            return 0
         except TypeError as error:
             # An argument contains a placeholder.
             if isinstance(error.__cause__, TransactionError):
@@ -99,7 +105,9 @@ class Batch(BatchBlock):
         return is_listed or is_read(method, getattr(callee.proxy, "_concoord_class", None))
 
     def _send_calls(self, *, is_ordered: bool) -> _Replies:
-        return _Replies(self._calls.send(is_ordered=is_ordered))
+        too_large = self._too_large
+        self._too_large = {}
+        return _Replies(self._calls.send(is_ordered=is_ordered), too_large)
 
     def _check_session(self) -> None:
         self._calls.check_session()
@@ -108,8 +116,9 @@ class Batch(BatchBlock):
 class _Replies:
     """The replies of a cluster to the calls of one piece."""
 
-    def __init__(self, sent: SentCalls) -> None:
+    def __init__(self, sent: SentCalls, too_large: dict[int, TooLargeError]) -> None:
         self._sent = sent
+        self._too_large = too_large
         self._outcomes: list[Outcome] | None = None
 
     def wait(self) -> list[Outcome]:
@@ -142,4 +151,6 @@ class _Replies:
                 # The results are delivered. Otherwise dropping `SentCalls` would undo each call
                 # that has taken an item from a queue.
                 self._sent.__exit__(None, None, None)
+                for position, error in self._too_large.items():
+                    self._outcomes.insert(position, (True, error))
         return self._outcomes
