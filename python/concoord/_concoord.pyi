@@ -194,9 +194,9 @@ class Client:
     ) -> None:
         """Send calls together. Do not wait for the results, which arrive in `gather`."""
     def send(
-        self, calls: Sequence[tuple[str, tuple[Any, ...], dict[str, Any] | None]], /
+        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any] | None, /
     ) -> SentCalls:
-        """Send calls together, for a thread that waits for their results."""
+        """Send a call, for a green thread that waits for its result."""
     def interface(self) -> _Interface:
         """Ask the replicas for the interface of the object."""
     @property

@@ -173,15 +173,16 @@ impl Client {
         started.map(drop).map_err(|error| to_exception(py, &error))
     }
 
-    /// Sends calls with one write, for a thread that waits for their results.
-    #[pyo3(signature = (calls, /))]
-    fn send(&self, py: Python<'_>, calls: Vec<CallTuple<'_>>) -> PyResult<SentCalls> {
-        transaction::check_outside(py)?;
-        let prepare = |(method, args, kwargs): &CallTuple<'_>| {
-            self.prepare(None, method, args, kwargs.as_ref())
-        };
-        let prepared = calls.iter().map(prepare);
-        SentCalls::new(py, self.shared(), prepared.collect::<PyResult<_>>()?)
+    /// Sends a call, for a green thread that waits for its result.
+    #[pyo3(signature = (method, args, kwargs, /))]
+    fn send(
+        &self,
+        method: &Bound<'_, PyString>,
+        args: &Bound<'_, PyTuple>,
+        kwargs: Option<&Bound<'_, PyDict>>,
+    ) -> PyResult<SentCalls> {
+        let call = self.prepare(None, method, args, kwargs)?;
+        SentCalls::new(method.py(), self.shared(), vec![call])
     }
 
     /// Returns a client for another object that shares this session.

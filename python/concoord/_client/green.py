@@ -46,18 +46,13 @@ def caller() -> int:
 
 def call(client: Client, method: str, args: tuple[Any, ...], kwargs: dict[str, Any] | None) -> Any:
     """Call an object. Let other green threads run until the reply arrives."""
-    with client.send([(method, args, kwargs)]) as sent:
-        ((is_raised, value),) = wait_for(sent)
+    with client.send(method, args, kwargs) as sent:
+        while (results := sent.results()) is None:
+            wait_readable(sent)
+        ((is_raised, value),) = results
         if is_raised:
             raise value
         return value
-
-
-def wait_for(sent: SentCalls) -> list[tuple[bool, Any]]:
-    """Wait for all calls. Return for each whether it raised, and the exception or the result."""
-    while (results := sent.results()) is None:
-        wait_readable(sent)
-    return results
 
 
 def wait_readable(source: Gather | SentCalls) -> None:

@@ -25,7 +25,7 @@ pub(crate) fn open_block(py: Python<'_>) -> PyResult<Option<Bound<'_, PyAny>>> {
 /// can't be sent by itself.
 pub(crate) fn check_outside(py: Python<'_>) -> PyResult<()> {
     if open_block(py)?.is_some() {
-        let what = "a batch of one proxy, or a proxy that returns futures,";
+        let what = "a call in the background";
         py.import(MODULE)?.call_method1(intern!(py, "refuse_in_block"), (what,))?;
     }
     Ok(())
