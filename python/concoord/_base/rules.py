@@ -142,6 +142,8 @@ class Rules:
     """A duration that is given as text is read by the same parser as in the commands."""
     refuses_unknown_timers: bool = _since(6)
     """Setting a timer raises `AttributeError` if the object lacks the method."""
+    compares_constructors: bool = _since(6)
+    """An upgrade refuses an incomplete rename of an attribute, and another type of container."""
 
 
 def _of(version: int) -> Rules:

@@ -58,21 +58,21 @@ def constants_of(cls: type) -> dict[str, Constant]:
         if "__init__" not in vars(base):
             continue
         constructor = inspect.unwrap(vars(base)["__init__"])
-        if (definition := _definition_of(constructor)) is None:
+        if (definition := definition_of(constructor)) is None:
             break
         if _passes_itself_on(definition):
             return {}
-        own = [it for it in ast.walk(definition) if _is_attribute_of(definition, it)]
-        names = [_mangled(base, it.attr) for it in own]  # type: ignore[attr-defined]
+        own = [it for it in ast.walk(definition) if is_attribute_of(definition, it)]
+        names = [mangled(base, it.attr) for it in own]  # type: ignore[attr-defined]
         mentions.update(names)
         used = _used_by_methods(cls, names)
         if not BY_ANY_NAME.isdisjoint([*names, *used]):
             return {}
         mentions.update(used)
         for target, value in _assignments(definition):
-            if _is_attribute_of(definition, target) and _is_constant(value, constructor):
+            if is_attribute_of(definition, target) and _is_constant(value, constructor):
                 code = compile(ast.Expression(value), constructor.__code__.co_filename, "eval")
-                name = _mangled(base, target.attr)
+                name = mangled(base, target.attr)
                 found[name] = Constant(ast.unparse(value), code, constructor.__globals__)
         if "__init__" not in constructor.__code__.co_names:
             break
@@ -80,7 +80,8 @@ def constants_of(cls: type) -> dict[str, Constant]:
     return {name: it for name, it in found.items() if mentions[name] == 1}
 
 
-def _definition_of(function: Any) -> ast.FunctionDef | None:
+def definition_of(function: Any) -> ast.FunctionDef | None:
+    """Return the syntax tree of a method, or `None` if it has no source."""
     if type(function) is not FunctionType:
         return None
     # Ask the loader for the source. `inspect.getsource` would prefer a file on this host to the
@@ -107,7 +108,8 @@ def _is_self(method: ast.FunctionDef, node: ast.AST) -> bool:
     return isinstance(node, ast.Name) and node.id == parameters[0].arg
 
 
-def _is_attribute_of(method: ast.FunctionDef, node: ast.AST) -> bool:
+def is_attribute_of(method: ast.FunctionDef, node: ast.AST) -> bool:
+    """Return whether a node of a method has the form `self.name`."""
     return isinstance(node, ast.Attribute) and _is_self(method, node.value)
 
 
@@ -128,7 +130,8 @@ def _passes_itself_on(method: ast.FunctionDef) -> bool:
     return False
 
 
-def _mangled(cls: type, name: str) -> str:
+def mangled(cls: type, name: str) -> str:
+    """Return the name under which Python stores an attribute that the body of a class names."""
     is_private = name.startswith("__") and not name.endswith("__")
     return f"_{cls.__name__.lstrip('_')}{name}" if is_private else name
 
@@ -180,11 +183,11 @@ def _is_constant(node: ast.expr, constructor: FunctionType) -> bool:
         case ast.BinOp(left, _, right):
             return are_constant([left, right])
         case ast.Call(function, arguments, keywords):
-            cls = _named(function, constructor)
+            cls = named(function, constructor)
             if cls is collections.defaultdict and len(arguments) == 1 and not keywords:
-                return _is_known(_named(arguments[0], constructor))
+                return _is_known(named(arguments[0], constructor))
             return _is_known(cls) and are_constant([*arguments, *(it.value for it in keywords)])
-    value = _named(node, constructor)
+    value = named(node, constructor)
     return type(value) in VALUES or isinstance(value, enum.Enum)
 
 
@@ -192,7 +195,7 @@ def _is_known(cls: object) -> bool:
     return any(cls is it for it in (*VALUES, *CONTAINERS))
 
 
-def _named(node: ast.expr, constructor: FunctionType) -> object:
+def named(node: ast.expr, constructor: FunctionType) -> object:
     """Return the global or built-in value to which a dotted name in a constructor refers.
 
     Return the node itself if the name is local, or can't be resolved.
@@ -205,6 +208,6 @@ def _named(node: ast.expr, constructor: FunctionType) -> object:
             *code.co_freevars,
         ):
             return constructor.__globals__.get(name, getattr(builtins, name, node))
-        case ast.Attribute(owner, name) if (found := _named(owner, constructor)) is not owner:
+        case ast.Attribute(owner, name) if (found := named(owner, constructor)) is not owner:
             return getattr(found, name, node)
     return node

@@ -1,7 +1,13 @@
 """Compares the old and the new version of a hosted class, and updates objects accordingly.
 
 Objects run the numbered migrations that they have not run yet, and get the attributes that the new
-constructor sets to a constant.
+constructor sets to a constant. Two rules then refuse an object that still needs a migration:
+
+- If the class loses one attribute and gains another, no object may have only the lost one. An
+  attribute is *lost* if new objects no longer start with it, or if no method sets it any more.
+  It is *gained* in the opposite cases.
+- If an attribute starts with another type of container, no object may keep a container that is not
+  of that type.
 """
 
 from __future__ import annotations
@@ -11,6 +17,7 @@ import inspect
 from types import MemberDescriptorType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._base import rules
 from concoord._base.numbered_migrations import migrations_of
 from concoord._host.code.absent_classes import absence_error
 from concoord._host.code.index_keys import assigned_in
@@ -21,10 +28,15 @@ from concoord._host.migration.checks import (
     hook_of,
     migrating,
 )
-from concoord._host.migration.constants import Constant, constants_of
+from concoord._host.migration.constants import CONTAINERS, Constant, constants_of
+from concoord._host.migration.containers import containers_of
 from concoord._host.migration.rollback import Direction
+from concoord._host.runtime.sorted_dict import SortedDict
+from concoord._values.kinds import fields_of
 
 if TYPE_CHECKING:
+    from collections.abc import Set as AbstractSet
+
     from concoord._host.code.classes import HostedClass
 
 SHOWN_CHARS_MAX = 40
@@ -39,6 +51,10 @@ class Earlier(NamedTuple):
     all_attributes: set[str]
     """The attributes that any method of the class may set, except its migrations."""
     hook: str | None
+    defaulted: AbstractSet[str] = frozenset()
+    """The attributes that a method may set, and that start with a value of the class."""
+    containers: dict[str, str] | None = None
+    """The names of the types in `containers_of`. The outlines of release 2.4 lack them."""
 
     @classmethod
     def of(cls, hosted: HostedClass) -> Earlier:
@@ -48,14 +64,21 @@ class Earlier(NamedTuple):
             attributes=assigned_by_class(hosted.cls),
             all_attributes=_assigned_anywhere(hosted.cls),
             hook=hook_of(hosted.cls),
+            defaulted={it for it in _assigned_anywhere(hosted.cls) if _has_default(hosted.cls, it)},
+            containers={name: it.__name__ for name, it in containers_of(hosted.cls).items()},
         )
 
 
 class Edit:
     """The difference between a class before the upgrade and the class that this worker has."""
 
-    def __init__(self, earlier: Earlier, hosted: HostedClass, direction: Direction) -> None:
-        """Compare the two classes. A rollback runs no migration, and adds no attribute."""
+    def __init__(
+        self, earlier: Earlier, hosted: HostedClass, direction: Direction, *, is_edited: bool = True
+    ) -> None:
+        """Compare the two classes. A rollback runs no migration, and adds no attribute.
+
+        `is_edited` is false if the stored code is converted to another Python or other packages.
+        """
         if hosted.absent:
             raise MigrationError(str(absence_error(hosted.name)))
         self._earlier = earlier
@@ -65,12 +88,33 @@ class Edit:
         self._migrations = hosted.migrations if is_forward else {}
         self._new_numbers = sorted(self._migrations.keys() - earlier.numbers)
         self._has_lost_last = is_forward and hosted.last_migration < max(earlier.numbers, default=0)
-        self._gone = sorted(earlier.all_attributes - _assigned_anywhere(hosted.cls))
         self._added: dict[str, Constant] = {
             name: constant
             for name, constant in (constants_of(hosted.cls) if is_forward else {}).items()
             if name not in earlier.attributes and not _has_default(hosted.cls, name)
         }
+        self._lost = earlier.all_attributes - _assigned_anywhere(hosted.cls)
+        self._gained = set(self._added)
+        self._retyped: dict[str, type] = {}
+        # Only a user who has edited the class can follow the advice of a refusal.
+        is_installation = is_edited and is_forward and direction is not Direction.RENEWAL
+        if is_installation and rules.current.compares_constructors:
+            self._compare_constructors()
+
+    def _compare_constructors(self) -> None:
+        cls = self._hosted.cls
+        old = self._earlier
+        new = Earlier.of(self._hosted)
+        self._lost |= _removed(old, new)
+        # `by_name.py` checks the declared fields, and a property stores nothing under its own name.
+        gained = _removed(new, old).difference(fields_of(cls) or ())
+        self._gained |= {it for it in gained if not _is_property(cls, it)}
+        if old.containers is not None:
+            self._retyped = {
+                name: container
+                for name, container in containers_of(cls).items()
+                if name in old.all_attributes and old.containers.get(name) != container.__name__
+            }
 
     @property
     def irreversible(self) -> str | None:
@@ -99,6 +143,9 @@ class Edit:
             listed = (f"{name} = {it.text:.{SHOWN_CHARS_MAX}}" for name, it in self._added.items())
             lack = "still lack after the migrations" if self._new_numbers else "lack"
             reasons.append(f"objects get the new attributes that they {lack} ({', '.join(listed)})")
+        if self._lost and self._gained:
+            reasons.append(f"it has lost the attribute {min(self._lost)}, and gained another")
+        reasons += (f"{name} is now a {it.__name__}" for name, it in self._retyped.items())
         return reasons
 
     def check_numbers(self) -> None:
@@ -133,24 +180,62 @@ class Edit:
     def add_attributes(self, instance: Any, name: str) -> None:
         """Give an object the attributes that the new constructor sets to a constant.
 
-        Raise `MigrationError` instead if the object also has an attribute that the class no longer
-        sets. The new attribute may then be a renamed one, whose value must not be lost. With
-        `--drop-values`, delete the old attribute.
+        Raise `MigrationError` instead if the object lacks a gained attribute, and has a lost one.
+        With `--drop-values`, delete the lost attribute.
         """
         missing = [it for it in self._added if not hasattr(instance, it)]
-        left = [it for it in self._gone if it in getattr(instance, "__dict__", ())]
-        if missing and self._direction is Direction.DROPPING_VALUES:
+        others = self._gained.difference(self._added)
+        lacked = missing or sorted(it for it in others if not _stores(instance, it))
+        left = sorted(it for it in self._lost if _stores(instance, it))
+        if lacked and self._direction is Direction.DROPPING_VALUES:
             for each in left:
-                del vars(instance)[each]
-        elif missing and left:
+                _delete(instance, each)
+        elif lacked and left:
             raise MigrationError(
-                f"existing objects of {type(instance).__name__} lack the attribute '{missing[0]}', "
-                f"and have '{left[0]}', which the class no longer sets. If that is its old name, "
-                "move the value in a method with @concoord.migration. Otherwise delete it there"
+                f"existing objects of {type(instance).__name__} lack the attribute '{lacked[0]}', "
+                f"and have '{left[0]}', which the class no longer sets in a new object. If that is "
+                "its old name, move the value in a method with @concoord.migration. Otherwise "
+                f"delete it there, or set '{lacked[0]}'"
             )
         with migrating(instance, name):
             for each in missing:
                 setattr(instance, each, self._added[each].create())
+
+    def check_containers(self, instance: Any) -> None:
+        """Raise `MigrationError` if an attribute whose container has changed has another one."""
+        for name, container in self._retyped.items():
+            value = getattr(instance, name) if _stores(instance, name) else None
+            if not isinstance(value, CONTAINERS) or isinstance(value, container):
+                continue
+            if isinstance(value, SortedDict):
+                advice = "a migration can't read its items, so use another attribute for that"
+            else:
+                advice = "convert it in a method with @concoord.migration"
+            raise MigrationError(
+                f"existing objects of {type(instance).__name__} have a {type(value).__name__} in "
+                f"the attribute '{name}', but new objects get a {container.__name__}: {advice}"
+            )
+
+
+def _removed(one: Earlier, other: Earlier) -> set[str]:
+    """Return the attributes that a class loses if it changes from one version to the other."""
+    initial = (one.attributes | one.defaulted) - (other.attributes | other.defaulted)
+    return initial | (one.all_attributes - other.all_attributes)
+
+
+def _stores(instance: Any, name: str) -> bool:
+    """Return whether an object has its own value for an attribute, in its `__dict__` or a slot."""
+    if name in getattr(instance, "__dict__", ()):
+        return True
+    is_slot = rules.current.compares_constructors and _is_slot(type(instance), name)
+    return is_slot and hasattr(instance, name)
+
+
+def _delete(instance: Any, name: str) -> None:
+    if name in getattr(instance, "__dict__", ()):
+        del vars(instance)[name]
+    else:
+        object.__delattr__(instance, name)
 
 
 @functools.cache
@@ -166,6 +251,13 @@ def _assigned_anywhere(cls: type) -> set[str]:
 
 
 def _has_default(cls: type, name: str) -> bool:
-    return (
-        hasattr(cls, name) and type(inspect.getattr_static(cls, name)) is not MemberDescriptorType
-    )
+    return hasattr(cls, name) and not _is_slot(cls, name)
+
+
+def _is_slot(cls: type, name: str) -> bool:
+    return type(inspect.getattr_static(cls, name, None)) is MemberDescriptorType
+
+
+def _is_property(cls: type, name: str) -> bool:
+    member = inspect.getattr_static(cls, name, None)
+    return inspect.isdatadescriptor(member) and not _is_slot(cls, name)

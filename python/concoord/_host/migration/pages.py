@@ -200,7 +200,7 @@ def migrate_page(
         page, definitions, direction, earlier = pickle.load(file)  # noqa: S301 - a worker of this replica wrote this pickle
     class_name, header, objects, items, is_last = page
     classes.check_version()
-    edit = Edit(earlier, classes[class_name], direction)
+    edit = Edit(earlier, classes[class_name], direction, is_edited=runs_hooks)
     edit.check_numbers()
     if edit.irreversible and objects:
         raise MigrationError(
@@ -353,6 +353,7 @@ class _Migration:
             migrate(instance, name)
         self._edit.run_migrations(instance, name, number)
         self._edit.add_attributes(instance, name)
+        self._edit.check_containers(instance)
         if self._item_hook and created:
             with sorted_dict.as_if_stored(created) as numbered:
                 attributes = mappings.paths(instance, set(numbered))
