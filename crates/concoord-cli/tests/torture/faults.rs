@@ -525,7 +525,7 @@ fn call_hanging_method(cluster: &Cluster) {
 
 fn upgrade(cluster: &Cluster, random: &mut Random) {
     let source = fs::read_to_string(cluster.setup.objects.join("transactions.py"));
-    let source = format!("{}# {}\n", source.expect("the file exists"), random.number());
+    let source = format!("{}EDITION = {}\n", source.expect("the file exists"), random.number());
     let folder = cluster.setup.folder.join("upgrade");
     fs::create_dir_all(&folder).expect("the folder of the run exists");
     fs::write(folder.join("transactions.py"), source).expect("the folder exists");

@@ -399,6 +399,11 @@ class Classes(dict[str, HostedClass]):
         renames.install(sources)
         return Classes({name: hosted})
 
+    @property
+    def sources(self) -> dict[str, bytes]:
+        """The source files that the cluster stores for these classes, by relative path."""
+        return self._importer.sources
+
     def modules(self) -> set[ModuleType]:
         """Return the modules of the classes and their bases, unless they are Python's or ours."""
         names = {base.__module__ for hosted in self.values() for base in hosted.cls.__mro__}

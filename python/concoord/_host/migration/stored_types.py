@@ -3,6 +3,9 @@
 Each table lists its types and timers (the driver's `objects/type_list.rs`). The old and the new
 code each state *facts* about these: all that a migration would adapt or check. The class is spared
 if each fact of the old code still holds. A fact has a subject, which completes "... has changed".
+
+Some objects must be migrated although these facts hold, such as those whose types are unknown. That
+does not apply if only comments, docstrings or the formatting of the code have changed.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._base.index import indexes_of
 from concoord._host.code.fingerprint import with_own_imports
+from concoord._host.code.syntax import has_same_statements
 from concoord._host.migration.checks import (
     MigrationError,
     accepts,
@@ -56,15 +60,21 @@ def describe(
         reason = "they are from release 2.1, are large, or run code when they are loaded"
     elif any(f"{line}.".startswith(moved) for line in lines):
         reason = "they refer to a renamed class"
-    return pickle.dumps((name, lines, direction, reason, facts, Earlier.of(classes[name])))
+    earlier = Earlier.of(classes[name])
+    sources = None if renamed else classes.sources
+    return pickle.dumps((name, lines, direction, reason, facts, earlier, sources))
 
 
 def compare(classes: Classes, pipe: int) -> None:
     """Read what `describe` has returned. Raise `MigrationError` with a reason to migrate."""
     with open_pipe(pipe) as file:
-        name, lines, direction, reason, old, earlier = pickle.load(file)  # noqa: S301 - a worker of this replica wrote this pickle
+        name, lines, direction, reason, old, earlier, sources = pickle.load(file)  # noqa: S301 - a worker of this replica wrote this pickle
     is_edited = not _is_renewal_of_other_class(classes[name], direction)
-    if is_edited and (reasons := Edit(earlier, classes[name], direction).reasons()):
+    reasons = Edit(earlier, classes[name], direction).reasons() if is_edited else []
+    if (reasons or reason) and sources and has_same_statements(sources, classes.sources):
+        reasons = []
+        reason = None
+    if reasons:
         raise MigrationError(", and ".join(reasons))
     if lost := old - _facts(classes, name, lines, direction):
         raise MigrationError(f"{min(subject for subject, _ in lost)} has changed")
