@@ -114,6 +114,26 @@ def run_upgrade(dev: Dev, *words: str) -> None:
     until(lambda: subprocess.run(command, cwd=dev.folder, check=False).returncode == 0)
 
 
+def test_dev_goes_back_to_earlier_files_unless_they_drop_a_constraint(tmp_path: Path) -> None:
+    bank = tmp_path / "bank.py"
+
+    def install(answer: int, members: str = "") -> None:
+        count = dev.log().count("now run the new version")
+        write_class(tmp_path / "edited", "Account", f"{answer}\n{members}")
+        (tmp_path / "edited").replace(bank)
+        until(lambda: dev.log().count("now run the new version") > count)
+
+    write_class(bank, "Account", "1\n")
+    with Dev(tmp_path, "bank.Account") as dev:
+        install(2)
+        install(1)
+        install(3, "    email = None\n    by_email = concoord.Index('email', unique=True)")
+        write_class(bank, "Account", "2\n")
+        until(lambda: "bank.Account --force`" in dev.log())
+        assert "drops the unique index bank.Account.by_email" in dev.log()
+        assert dev.ask("POST", "call/Account/answer") == 3
+
+
 @pytest.mark.long
 def test_dev_shows_and_reloads_all_its_classes(tmp_path: Path) -> None:
     write_class(tmp_path / "bank.py", "Account", 1)

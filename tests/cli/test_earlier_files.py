@@ -1,36 +1,38 @@
-"""An upgrade says when it goes back to files that the cluster has had before."""
+"""An upgrade goes back to files that the cluster has had before only with `--force`."""
 
 import json
 
 from support.cluster import DURABLE, Cluster
 
 SHOP = "class Shop:\n    def fee(self):\n        return {}\n"
-WARNING = "Warning: this upgrade goes back to an earlier version of shop.py. "
+REFUSAL = "an upgrade has replaced this version of shop.py"
 
 
-def test_upgrade_to_an_earlier_version_of_a_file_warns(tmp_path):
-    with Cluster(tmp_path, DURABLE, "--audit-log=audit", size=1) as cluster:
+def test_upgrade_to_an_earlier_version_of_a_file_needs_force(tmp_path):
+    with Cluster(tmp_path, DURABLE, "--audit-log=audit", size=3) as cluster:
 
-        def warns(fee, *words):
+        def upgrade(fee, *words, code=0):
             (tmp_path / "shop.py").write_text(SHOP.format(fee))
             done = cluster.run("upgrade", *words, "-b", cluster.bootstrap)
-            assert done.returncode == 0, done.stderr
-            return WARNING in done.stderr
+            assert done.returncode == code, done.stderr
+            return done.stderr
 
         (tmp_path / "shop.py").write_text(SHOP.format(1))
-        cluster.serve([0], "-o", "shop.Shop")
-        assert not warns(20, "Shop")
-        assert not warns(300, "Shop")
+        cluster.serve([0, 1, 2], "-o", "shop.Shop")
+        upgrade(20, "Shop")
+        upgrade(300, "Shop")
         cluster.restart()
-        assert warns(1, "Shop", "--dry-run")
-        unattended = cluster.run("upgrade", "--wait", "-b", cluster.bootstrap)
-        assert "To install them anyway, name a CLASS" in unattended.stderr
+        assert f"this would be refused: {REFUSAL}" in upgrade(1, "Shop", "--dry-run")
+        for words in ["Shop"], ["--wait"]:
+            refused = upgrade(1, *words, code=8)
+            assert REFUSAL in refused
+            assert "add --force" in refused
         assert cluster.ask("call", "fee").strip() == "300"
-        assert warns(1, "Shop")
+        assert "goes back to an earlier version of shop.py" in upgrade(1, "Shop", "--force")
         assert cluster.ask("call", "fee").strip() == "1"
-        assert not warns(1, "Shop"), "the cluster has this version now"
-        assert not warns(1, "--rollback"), "a rollback goes back on purpose"
-        assert warns(20, "Shop")
+        assert "earlier version" not in upgrade(1, "Shop"), "the cluster has this version now"
+        assert "earlier version" not in upgrade(1, "--rollback"), "a rollback goes back on purpose"
+        assert REFUSAL in upgrade(20, "Shop", code=8)
 
     records = map(json.loads, (tmp_path / "audit").read_text().splitlines())
     details = {it["detail"] for it in records if it["event"] == "code"}

@@ -142,7 +142,7 @@ def test_class_that_may_have_moved_is_not_left_behind(project: Project) -> None:
     assert "--rename shop.Cart=" in project.error(OPEN.replace("shop", "store"))
 
 
-def test_return_to_earlier_files_and_their_dropped_constraints_are_told(project: Project) -> None:
+def test_earlier_files_drop_no_constraint_without_force(project: Project) -> None:
     plain = SHOP + "class Card:\n    def __init__(self): self.cart = None\n"
     project.write("shop.py", plain)
     project.output(OPEN)
@@ -151,10 +151,19 @@ def test_return_to_earlier_files_and_their_dropped_constraints_are_told(project:
         project.write("shop.py", plain + index.replace("by_cart", name))
         assert project.python("-c", OPEN).stderr == ""
     project.write("shop.py", plain)
-    told = project.python("-c", OPEN).stderr
+    for program in OPEN.replace("shop)", "shop, upgrade='always')"), OPEN:
+        refused = project.error(program)
+        assert "drops the unique index shop.Card.renamed" in refused
+        assert "drops the reference shop.Card.renamed" in refused
+    forced = project.follow_advice(refused, "upgrade")
+    assert forced.returncode == 0
+    told = forced.stderr
     assert "goes back to an earlier version of shop.py" in told
     assert "drops the unique index shop.Card.renamed" in told
     assert "drops the reference shop.Card.renamed" in told
+
+    project.write("shop.py", plain + index)
+    assert "goes back to an earlier version of shop.py" in project.python("-c", OPEN).stderr
 
 
 def test_conflict_with_a_migration_names_the_backup_from_before_it(project: Project) -> None:

@@ -103,7 +103,7 @@ def test_check_imports_no_file_that_the_worker_has_refused(project: Project) -> 
 
 def test_unknown_policy_is_refused() -> None:
     for function in concoord.open, concoord.aio.open:
-        with pytest.raises(ValueError, match="'alone', 'always' or 'never'"):
+        with pytest.raises(ValueError, match="'forward', 'always', 'alone' or 'never'"):
             function("127.0.0.1:1", upgrade=True)
 
 
@@ -119,16 +119,38 @@ def test_always_installs_beside_another_program_and_never_does_not(project: Proj
         assert other.ask("cart.add(4)") == "new"
 
 
+def test_default_installs_beside_another_program_but_goes_back_only_alone(project: Project) -> None:
+    with project.running(OPEN) as other:
+        assert other.ask("cart.add(1)") == "1"
+        project.write("shop.py", EDITED)
+        installed = project.python("-c", OPEN + "print(cart.add(2))")
+        assert (installed.stdout, installed.stderr) == ("new\n", "")
+        assert other.ask("cart.add(3)") == "new"
+
+        project.write("shop.py", SHOP)
+        for program in OPEN, "import concoord.aio, shop; concoord.aio.open('./data', shop)":
+            refused = project.error(program)
+            assert "an upgrade has replaced this version of shop.py" in refused
+        assert other.ask("cart.add(4)") == "new"
+        assert project.follow_advice(refused, "upgrade").returncode == 0
+        assert other.ask("cart.add(5)") == "5"
+
+        project.write("shop.py", EDITED)
+        assert project.output(opened_with("always") + "print(cart.add(6))") == "new"
+    project.write("shop.py", SHOP)
+    assert project.output(OPEN + "print(cart.add(7))") == "7"
+
+
 def test_warning_names_the_option_and_a_command_that_works(project: Project) -> None:
     source = project.folder / "my source"
     source.mkdir()
     (project.folder / "shop.py").rename(source / "shop.py")
-    program = "import sys; sys.path.insert(0, 'my source')" + OPEN
+    program = "import sys; sys.path.insert(0, 'my source')" + opened_with("alone")
     with project.running(program) as other:
         assert other.ask("cart.add(1)") == "1"
         project.write("my source/shop.py", EDITED)
         warning = project.python("-c", program).stderr
-        assert 'upgrade="always"' in warning
+        assert 'upgrade="alone" beside another program' in warning
         done = project.follow_advice(warning, "upgrade")
         assert done.returncode == 0, done.stderr
         assert other.ask("cart.add(2)") == "new"
@@ -189,7 +211,7 @@ def test_killed_upgrade_is_over(project: Project, has_other_program: bool) -> No
 WEB = """
 import concoord, flask, shop
 
-db = concoord.open("./data", shop, upgrade="always")
+db = concoord.open("./data", shop)
 app = flask.Flask(__name__)
 app.get("/")(lambda: str(db.get(shop.Cart, "ada").add(0)))
 """

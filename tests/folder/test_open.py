@@ -292,14 +292,15 @@ def test_open_does_not_hide_the_built_in_function() -> None:
     assert "open" not in {*concoord.__all__, *concoord.aio.__all__}
 
 
-def test_changed_code_is_installed_unless_another_program_has_the_folder(project: Project) -> None:
+def test_alone_installs_code_unless_another_program_has_the_folder(project: Project) -> None:
+    alone = OPEN.replace("shop)", "shop, upgrade='alone')")
     with project.running(OPEN) as old:
         assert old.ask("cart.add(1)") == "1"
         project.write("shop.py", SHOP.replace("return len(self.items)", "return 'new'"))
-        done = project.python("-c", OPEN + "print(cart.add(2))")
+        done = project.python("-c", alone + "print(cart.add(2))")
         assert done.stdout == "2\n"
         assert "keeps its running code, without your version of shop.py" in done.stderr
-    assert project.output(OPEN + "print(cart.add(3), cart.show())") == "new [1, 2, 3]"
+    assert project.output(alone + "print(cart.add(3), cart.show())") == "new [1, 2, 3]"
     assert not list(project.data.glob("*/backup-*"))
 
 

@@ -162,7 +162,7 @@ def test_upgrade_after_a_rehearsal_has_its_own_code_and_the_latest_objects(alone
     alone.upgrade(METHOD_EDIT)
     assert alone.get(name="later").show() == "new " + SHOWN.replace("7", "8")
 
-    assert "rehearsal succeeded" in alone.upgrade({}, INVOICE, "--rehearse")
+    assert "rehearsal succeeded" in alone.upgrade({}, INVOICE, "--rehearse", "--force")
     alone.upgrade({'return f"{self.price': 'return f"newer {self.price'})
     assert alone.get().show() == f"newer {SHOWN}"
 

@@ -111,7 +111,7 @@ def test_rollback_keeps_the_numbers_of_the_objects(wiki):
     assert "has the migration 2" in wiki.outcome("upgrade", "--rollback", code=8)
     wiki.outcome("upgrade", "--rollback", "--force")
     wiki.state("between")
-    wiki.upgrade(numbered(1), numbered(2))
+    wiki.outcome("upgrade", "wiki.Page", "--force")
     assert [wiki.state(it)["log"] for it in ("old", "between")] == [[1, 2], [2]]
 
 

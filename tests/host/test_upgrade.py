@@ -54,7 +54,7 @@ def test_class_changes_under_load_without_a_failed_call(site: Site) -> None:
         assert ledger.fee() == 5
 
         # The first version again.
-        site.upgrade(FIRST)
+        site.upgrade(FIRST, "--force")
         with pytest.raises(ZeroDivisionError):
             ledger.fee()
 

@@ -36,7 +36,7 @@ def open(  # noqa: A001 - as in `gzip` and `shelve`
     /,
     *classes: type | ModuleType,
     timeout: Duration | None = None,
-    upgrade: UpgradePolicy = "alone",
+    upgrade: UpgradePolicy = "forward",
 ) -> Session:
     """Open a data folder or a cluster, and return a session with it.
 
@@ -63,9 +63,10 @@ def open(  # noqa: A001 - as in `gzip` and `shelve`
             seconds. If a program opens a folder and runs in a terminal, the default is no limit,
             because a call may wait at a breakpoint.
         upgrade: When `open` installs your changed files in a folder, as `concoord upgrade` does.
-            `"alone"` installs them only if no other program has the folder open. `"always"` also
-            installs them beside other programs, as the reloaders of web servers need. With
-            `"never"`, the folder keeps its stored code.
+            `"forward"` installs them, but raises for a version that was replaced if another
+            program has the folder open. `"always"` also installs such a version. `"alone"`
+            installs nothing beside another program. With `"never"`, the folder keeps its stored
+            code.
 
     Returns:
         A `Session`. Close the session with `close`, or use it in a `with` block.
@@ -83,7 +84,7 @@ def open_for_asyncio(
     /,
     *classes: type | ModuleType,
     timeout: Duration | None = None,
-    upgrade: UpgradePolicy = "alone",
+    upgrade: UpgradePolicy = "forward",
 ) -> AsyncSession:
     """Open a data folder or a cluster, and return a session for asyncio.
 
@@ -110,7 +111,9 @@ def _client(
 ) -> Client:
     check_type("place", place, str | os.PathLike, "a folder such as './data', or addresses")
     if upgrade not in get_args(UpgradePolicy):
-        raise ValueError(f"upgrade must be 'alone', 'always' or 'never', not {upgrade!r:.80}")
+        raise ValueError(
+            f"upgrade must be 'forward', 'always', 'alone' or 'never', not {upgrade!r:.80}"
+        )
     classes = classes_in(given)
     text = os.fspath(place)
     folder = folder_in(place)

@@ -109,9 +109,16 @@ pub(crate) struct Options {
     #[arg(long, conflicts_with_all = ["classes", "rename", "packages", "tasks", "keep_missing", "drop_values"])]
     rollback: bool,
 
-    /// Roll back even if values are lost, or a migration may have changed their meaning
-    #[arg(long, requires = "rollback", conflicts_with_all = ["classes", "rename", "remove", "packages"])]
+    /// Install a version of a file that an earlier upgrade has replaced
+    ///
+    /// With --rollback: roll back even if values are lost, or a migration may have changed their meaning.
+    #[arg(long)]
     force: bool,
+
+    /// Install a replaced version unless it drops a unique index or a reference; for `concoord.open`
+    /// and `concoord dev`
+    #[arg(long, hide = true)]
+    go_back: bool,
 
     /// Repeat the calls after the last checkpoint with the present Python and packages
     ///
@@ -254,8 +261,10 @@ fn plan_and_carry_out(
         plan_from_files(options, &client, &cluster, &python)?
     };
     let returning = earlier_files::carry_over(old, &mut new);
-    report_earlier_files(options, returning)?;
+    // The findings come first, because --force does not overcome them.
     let refusal = report_findings(options, &findings, &plan, &python)?;
+    let outdated = check_earlier_files(options, returning, &findings.dropped_constraints)?;
+    let refusal = refusal.or(outdated);
     if let Some(failure) = check_voters(options, voters, &plan, &switches(old, &new))? {
         return Ok(Ending::LacksVoters(failure));
     }
@@ -283,24 +292,41 @@ fn plan_and_carry_out(
     Ok(Ending::Done)
 }
 
-/// Warns of files that the cluster has had before. Refuses them if the command names no class: nobody
-/// watches a command that waits, and a rollback can't undo a switch of packages.
-fn report_earlier_files(options: &Options, files: Vec<String>) -> Result<(), Failure> {
-    if files.is_empty() || options.rollback {
-        return Ok(());
+/// Checks the `files` that return to a version which an upgrade has replaced, and warns of the
+/// constraints that the new code drops. Fails if the files are refused, but returns the reason in a
+/// dry run.
+fn check_earlier_files(
+    options: &Options,
+    files: Vec<String>,
+    dropped_constraints: &[String],
+) -> Result<Option<String>, Failure> {
+    let report = options.report();
+    let goes_back = !files.is_empty() && !options.rollback;
+    let may_go_back = options.force || options.go_back && dropped_constraints.is_empty();
+    if !goes_back || may_go_back {
+        if goes_back {
+            report.earlier_files(files);
+        }
+        dropped_constraints.iter().for_each(|text| report.warning(text));
+        return Ok(None);
     }
-    // `--repeat-calls` can't be combined with a class, so it only warns an operator who is present.
-    if options.names_nothing() && (options.wait || !options.repeat_calls) {
-        let remedy = if options.repeat_calls { "leave out --wait" } else { "name a CLASS" };
-        let text = format!(
-            "the cluster has had this version of {} before, so the files on this host may be out of \
-             date. To install them anyway, {remedy}",
-            escape::line(&files.join(", "))
-        );
-        return Err(Failure::new(Exit::Refused, text));
+    let mut lines = vec![format!(
+        "an upgrade has replaced this version of {}, so the files on this host may be out of date",
+        escape::line(&files.join(", "))
+    )];
+    lines.extend_from_slice(dropped_constraints);
+    if options.events {
+        Report::needs_force();
+    } else {
+        lines.push("Update the files. To go back to this version, add --force.".into());
     }
-    options.report().earlier_files(files);
-    Ok(())
+    refuse(options, &lines)
+}
+
+/// Fails for these reasons, but returns them in a dry run.
+fn refuse(options: &Options, reasons: &[String]) -> Result<Option<String>, Failure> {
+    let reason = format!("{}\n{NOT_INSTALLED}", reasons.join("\n"));
+    if options.dry_run { Ok(Some(reason)) } else { Err(Failure::new(Exit::Refused, reason)) }
 }
 
 /// Compares the `switches` of Python and packages with the state of a rolling update. Returns why the
@@ -343,7 +369,7 @@ fn report_findings(
     plan: &Plan,
     python: &Path,
 ) -> Result<Option<String>, Failure> {
-    let Findings { refusals, edited_migrations, warnings } = findings;
+    let Findings { refusals, edited_migrations, warnings, .. } = findings;
     for warning in warnings.iter().chain(edited_migrations) {
         options.report().warning(warning);
     }
@@ -357,11 +383,7 @@ fn report_findings(
             Report::earlier_backup(&it.file, it.time_ms);
         }
     }
-    if refusals.is_empty() {
-        return Ok(None);
-    }
-    let reason = format!("{}\n{NOT_INSTALLED}", refusals.join("\n"));
-    if options.dry_run { Ok(Some(reason)) } else { Err(Failure::new(Exit::Refused, reason)) }
+    if refusals.is_empty() { Ok(None) } else { refuse(options, refusals) }
 }
 
 /// Tells what would change, and changes it unless this is a dry run. Only a dry run may have a

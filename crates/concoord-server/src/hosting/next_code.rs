@@ -42,7 +42,10 @@ pub struct Findings {
     pub refusals: Vec<String>,
     /// The migrations that have run with another body.
     pub edited_migrations: Vec<String>,
+    /// The unique indexes and the references that the new code lacks.
+    pub dropped_constraints: Vec<String>,
     /// All other warnings.
+    #[serde(default)]
     pub warnings: Vec<String>,
 }
 

@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from concoord._client.folder.presence import Opening
-    from concoord._client.folder.upgrade_command import Backup
+    from concoord._client.folder.upgrade_command import Backup, Outcome
 
-UpgradePolicy = Literal["alone", "always", "never"]
+UpgradePolicy = Literal["forward", "alone", "always", "never"]
 """When `concoord.open` installs changed files."""
 
 _PACKAGE_ROOT = Path(__file__).parents[3]
@@ -63,10 +63,11 @@ def install(opening: Opening, classes: Sequence[str], policy: UpgradePolicy) -> 
     if classes:
         local = _local_files(opening, stored)
         differences += [it for it in local if local[it].read_bytes() != stored.sources[it]]
-    if differences and (policy == "always" or (policy == "alone" and not opening.is_shared)):
-        stored = _upgrade(opening, stored, classes, differences)
-    elif differences:
+    if differences and (policy == "never" or (policy == "alone" and opening.is_shared)):
         _warn_of_running_code(opening, stored, classes, differences, policy)
+    elif differences:
+        may_go_back = policy == "always" or not opening.is_shared
+        stored = _upgrade(opening, stored, classes, differences, may_go_back=may_go_back)
     for name in stored.absent_classes():
         if name not in classes:
             _warn_of_absent_class(opening, name)
@@ -108,13 +109,11 @@ def _warn_of_running_code(
     path = opening.folder.path
     if policy == "never":
         cause = f'{path} is opened with upgrade="never"'
-        remedy = "omit that option"
     else:
-        cause = f"another program has {path} open"
-        remedy = 'pass upgrade="always" to `open`, or stop the other programs first'
+        cause = f'{path} is opened with upgrade="alone" beside another program'
     warn(
         f"{cause}, so the folder keeps its running code, without your version of "
-        f"{', '.join(differences)}. To install your version, {remedy}, or run "
+        f"{', '.join(differences)}. To install your version, omit that option, or run "
         f"`{_command_line(opening, stored, classes or differences)}`"
     )
 
@@ -129,13 +128,23 @@ def _warn_of_absent_class(opening: Opening, name: str) -> None:
 
 
 def _upgrade(
-    opening: Opening, stored: _StoredCode, classes: Sequence[str], differences: Sequence[str]
+    opening: Opening,
+    stored: _StoredCode,
+    classes: Sequence[str],
+    differences: Sequence[str],
+    *,
+    may_go_back: bool,
 ) -> _StoredCode:
-    """Install the local files, and return the new stored code."""
+    """Install the local files, and return the new stored code.
+
+    If `may_go_back`, a file may return to a replaced version, unless that drops a constraint.
+    """
     path = opening.folder.path
     arguments = [*classes, *READY_MADE] if classes else [*differences]
     options = _options(stored, classes)
     arguments += options.words
+    if may_go_back:
+        arguments.append("--go-back")
     for warning in options.warnings:
         warn(warning)
     outcome = run_upgrade(opening, arguments, f"installing {', '.join(differences)} in {path}")
@@ -144,15 +153,7 @@ def _upgrade(
         reason = reason.replace(opening.folder.address, str(path))
         reason = edit_command.with_folder(reason, str(path))
         command = _command_line(opening, stored, classes or differences)
-        if outcome.earlier_backup:
-            advice = _restore_advice(opening, outcome.earlier_backup)
-        elif outcome.fits_by_dropping:
-            advice = (
-                "To save a backup, and drop all stored fields that the new classes lack before any "
-                f"migration runs, run `{command} --drop-values`."
-            )
-        else:
-            advice = f"If the upgrade needs options, run it yourself: `{command} ...`."
+        advice = _failure_advice(opening, outcome, command)
         raise FolderError(f"the classes can't be installed in {path}: {reason}\n{advice}")
     installed = _stored_code(opening)
     if outcome.earlier_files:
@@ -164,6 +165,25 @@ def _upgrade(
     if outcome.backup:
         say(f"The data before the migration is in {outcome.backup}.")
     return installed
+
+
+def _failure_advice(opening: Opening, outcome: Outcome, command: str) -> str:
+    """Return the next step after a failed upgrade. `command` repeats the upgrade in a shell."""
+    if outcome.needs_force or outcome.earlier_files:
+        command += " --force"
+    if outcome.needs_force:
+        return (
+            'To use the stored code, update your files or pass upgrade="never". To go back to your '
+            f"version, run `{command}`."
+        )
+    if outcome.earlier_backup:
+        return _restore_advice(opening, outcome.earlier_backup)
+    if outcome.fits_by_dropping:
+        return (
+            "To save a backup, and drop all stored fields that the new classes lack before any "
+            f"migration runs, run `{command} --drop-values`."
+        )
+    return f"If the upgrade needs options, run it yourself: `{command} ...`."
 
 
 def _restore_advice(opening: Opening, backup: Backup) -> str:

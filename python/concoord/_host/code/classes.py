@@ -440,13 +440,13 @@ class Classes(dict[str, HostedClass]):
         absent_classes.store(sources, {name: it.absent for name, it in self.items() if it.absent})
         classes = {name: None if it.absent else it.cls for name, it in self.items()}
         conflicts = known_migrations.carry_over(installed, classes, sources)
-        warnings = []
+        dropped = []
         for name, hosted in self.items():
-            warnings += installed.dropped_constraints(name, hosted.key_readers)
+            dropped += installed.dropped_constraints(name, hosted.key_readers)
         findings = {
             "refusals": conflicts.refusals,
             "edited_migrations": conflicts.edits,
-            "warnings": warnings,
+            "dropped_constraints": dropped,
         }
         code_notes.write(sources, code_notes.FINDINGS, findings)
 

@@ -122,7 +122,7 @@ impl DevCluster {
     /// Returns the command that upgrades this cluster. It does not get the terminal's Ctrl-C.
     pub(super) fn upgrade(&self) -> Command {
         let mut command = self.command("upgrade");
-        command.args(["--json", "-b", &self.bootstrap()]).process_group(0);
+        command.args(["--json", "--go-back", "-b", &self.bootstrap()]).process_group(0);
         if let Some(data_dir) = &self.data_dir {
             command.arg("--backups").arg(data_dir.join(OPEN_FOLDER));
         }

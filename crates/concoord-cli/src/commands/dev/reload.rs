@@ -95,6 +95,8 @@ async fn upgrade(cluster: &DevCluster) -> Result<Attempt, Failure> {
     } else {
         let advice = if reason.contains("--rename") {
             format!("run `{}` with one of these options", cluster.upgrade_command())
+        } else if reason.contains("--force") {
+            format!("run `{} {first} --force`", cluster.upgrade_command())
         } else if cluster.data_dir.is_some() {
             "start with another --data-dir".into()
         } else {

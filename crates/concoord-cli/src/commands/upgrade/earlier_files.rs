@@ -43,7 +43,7 @@ pub(super) fn carry_over(old: &Code, new: &mut Code) -> Vec<String> {
     returning
 }
 
-/// The note only serves a warning, so an unreadable note counts as empty.
+/// An unreadable note counts as empty, because it must not prevent every upgrade.
 fn read(code: &Code) -> Versions {
     let json = code.sources.get(EARLIER_FILES).and_then(|note| note.strip_prefix(b"# "));
     json.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()

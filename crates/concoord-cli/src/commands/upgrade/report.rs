@@ -52,6 +52,8 @@ enum Event {
     EarlierFiles {
         files: Vec<String>,
     },
+    /// The upgrade fails, because only `--force` lets these files go back to an earlier version.
+    NeedsForce,
     /// The upgrade fails, but would succeed with `--drop-values`.
     DroppingFits,
     /// The upgrade has failed. If `is_temporary`, the same command may succeed in a moment.
@@ -96,11 +98,8 @@ impl Report {
     }
 
     pub(super) fn earlier_files(self, files: Vec<String>) {
-        let text = format!(
-            "Warning: this upgrade goes back to an earlier version of {}. If that is not intended, \
-             the files on this host are out of date.",
-            escape::line(&files.join(", "))
-        );
+        let listed = escape::line(&files.join(", "));
+        let text = format!("This upgrade goes back to an earlier version of {listed}.");
         self.tell(&text, &Event::EarlierFiles { files });
     }
 
@@ -112,6 +111,11 @@ impl Report {
     /// Call this only for [`Report::Events`].
     pub(super) fn earlier_backup(file: &Path, time_ms: u64) {
         send(&Event::EarlierBackup { path: file.display().to_string(), time_ms });
+    }
+
+    /// Call this only for [`Report::Events`].
+    pub(super) fn needs_force() {
+        send(&Event::NeedsForce);
     }
 
     /// Call this only for [`Report::Events`].
