@@ -31,7 +31,8 @@ if TYPE_CHECKING:
 settings.register_profile("concoord", deadline=None)
 settings.load_profile("concoord")
 
-# The check only prints warnings. A test that reads them sets this attribute on its own cluster.
+# The workers refuse code themselves, so the check only adds warnings. A test that reads them
+# sets this attribute on its own cluster.
 Cluster.checks_classes = False
 
 

@@ -53,7 +53,7 @@ class Ticket(Person):
         self.made = 7
         self.label = f"{self.name}!"
 
-    @functools.cached_property
+    @functools.cached_property  # concoord: ignore
     def long(self) -> str:
         return self.label * 2
 

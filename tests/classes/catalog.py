@@ -37,7 +37,7 @@ class Item(BaseModel):
     note: str = None
 
     @pydantic.computed_field
-    @functools.cached_property
+    @functools.cached_property  # concoord: ignore
     def total(self) -> Decimal:
         return self.count * self.price
 

@@ -43,7 +43,7 @@ class WronglyReadOnly:
 
     @concoord.readonly
     def increment(self) -> int:
-        self.count += 1
+        self.count += 1  # concoord: ignore
         return self.count
 
 

@@ -49,7 +49,7 @@ class Lease:
 
     @concoord.readonly
     def issue_in_read(self):
-        return concoord.fencing_token()
+        return concoord.fencing_token()  # concoord: ignore
 
     def destroy(self):
         concoord.remove_self()
@@ -63,7 +63,7 @@ class Careless:
         pass
 
     def __concoord_guards__(self, token):
-        self.checks += token
+        self.checks += token  # concoord: ignore
         return "yes"
 
 

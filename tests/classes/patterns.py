@@ -38,7 +38,7 @@ class Plain:
 
 class Dropped:
     def __del__(self):
-        DROPPED.append(1)
+        DROPPED.append(1)  # concoord: ignore
 
 
 class Color(enum.Enum):
@@ -105,7 +105,7 @@ class Thread(Pattern):
 
 class GlobalCounter(Pattern):
     def _make(self):
-        CALLS[0] += 1
+        CALLS[0] += 1  # concoord: ignore
         return CALLS[0]
 
 
@@ -113,18 +113,18 @@ class ClassCounter(Pattern):
     count = 0
 
     def _make(self):
-        ClassCounter.count += 1
+        ClassCounter.count += 1  # concoord: ignore
         return ClassCounter.count
 
 
 class Iterator(Pattern):
     def _make(self):
-        return next(NUMBERS)
+        return next(NUMBERS)  # concoord: ignore
 
 
 class MutableDefault(Pattern):
     def _make(self, seen=[]):  # noqa: B006 - this is the pattern
-        seen.append(1)
+        seen.append(1)  # concoord: ignore
         return len(seen)
 
 
@@ -144,7 +144,7 @@ class Finalizer(Pattern):
 class GlobalWeakSet(Pattern):
     def _make(self):
         self.kept = [*getattr(self, "kept", []), Plain()]
-        LIVING.add(self.kept[-1])
+        LIVING.add(self.kept[-1])  # concoord: ignore
         return len(LIVING)
 
 
@@ -185,7 +185,7 @@ class ReadThatWrites(Pattern):
         super().__init__()
         self.seen = collections.defaultdict(int)
 
-    @functools.cached_property
+    @functools.cached_property  # concoord: ignore
     def token(self):
         return uuid.uuid4()
 
@@ -210,7 +210,7 @@ class Answers:
         return self.ids[-1]
 
     def order(self):
-        return next(NUMBERS)
+        return next(NUMBERS)  # concoord: ignore
 
     def crash(self):
         os._exit(1)

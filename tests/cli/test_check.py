@@ -17,7 +17,7 @@ EXAMPLES = ROOT / "examples"
 
 TEMPLATE = """\
 import collections, concoord, dataclasses, os, random, socket, struct, threading, time, typing, uuid
-import subprocess as sp, weakref
+import functools, subprocess as sp, weakref
 from pathlib import Path
 from time import sleep as pause
 
@@ -78,7 +78,11 @@ VARIANTS = [
     ("global statement", "attribute of self", "def f(self):\n global total\n total = 1"),
     ("class by name", "attribute of self", "def f(self):\n Shop.count = 1"),
     ("class by type", "attribute of self", "def f(self):\n type(self).count = 1"),
-    ("stored default", "Use None", "def __init__(self, items=[]):\n self.items = items"),
+    (
+        "stored default",
+        "Use None",
+        "def f(self): self.items.pop()\ndef __init__(self, items=[]):\n self.items = items",
+    ),
     ("generator method", "plain data", "def _g(_): yield\ndef f(self):\n self.rest = self._g()"),
     ("alias", "@readonly", "@concoord.readonly\ndef f(self):\n x = self.items\n x.sort()"),
     ("guard", "in a timer", "def __concoord_guards__(self, token):\n return self.items.pop()"),
@@ -100,7 +104,6 @@ VARIANTS = [
 ]
 STOCK = "def __init__(self): self.stock = collections.defaultdict(int)\n"
 GUESTS = "def __init__(self): self.guests = set()\ndef add(self): self.guests.add(Guest())\n"
-CACHED = "import functools\n@functools.cached_property\ndef key(self): return uuid.uuid4()\n"
 TAG = "def tag(self, text): self.options['tags'].append(text)\n"
 READ = "@concoord.readonly\ndef f(self, key):\n "
 DIFFERENCES = [
@@ -120,7 +123,7 @@ DIFFERENCES = [
         ".get(",
         STOCK + READ + "self._g(key)\ndef _g(self, key): self.stock[key]",
     ),
-    ("cached value", "not read-only", CACHED + READ + "return self.key"),
+    ("cached value", "@property", "def f(self): return 1\nkey = functools.cached_property(f)"),
     ("shallow copy", "deepcopy", TAG + "def __init__(self): self.options = dict(DEFAULTS)"),
     ("unpacked dict", "deepcopy", TAG + "def __init__(self): self.options = {**DEFAULTS}"),
     ("no copy", "deepcopy", "def f(self): self.seen[1] = 1\ndef __init__(self): self.seen = SEEN"),
@@ -135,7 +138,6 @@ HARMLESS = [
     GUESTS.replace("Guest()", "Seat(1)") + "def f(self): return self.guests.pop(), hash(Seat(1))",
     STOCK + READ + "return self.stock[key] if key in self.stock else self.stock.get(key)",
     STOCK + "def f(self, key): return self.stock[key]",
-    CACHED + "def f(self): return self.key",
     "def __init__(self): self.options = dict(DEFAULTS)\ndef f(self): self.options['size'] = 2",
     "def f(self):\n import numpy\n return numpy.random.default_rng().random()",
     "def f(self): return time.time(), random.random(), uuid.uuid4(), hash('a'), list({'a', 'b'})",

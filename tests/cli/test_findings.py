@@ -102,7 +102,7 @@ import itertools
 NUMBERS = itertools.count()
 class Orders:
     def __init__(self): self.numbers = []
-    def add(self): self.numbers.append(next(NUMBERS))
+    def add(self): self.numbers.append(next(NUMBERS))  # concoord: ignore
 """
 
 ORDER_TESTS = """

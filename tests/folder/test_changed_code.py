@@ -80,7 +80,7 @@ def test_edit_starts_few_interpreters(project: Project) -> None:
 COUNTS_MIGRATIONS = """
     @concoord.migration(1)
     def count_migrations(self):
-        MIGRATED.append(self)
+        MIGRATED.append(self)  # concoord: ignore
         self.items = [len(MIGRATED)]
 
 MIGRATED = []

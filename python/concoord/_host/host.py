@@ -20,6 +20,7 @@ from concoord._concoord import JSON_MARK, Contents
 from concoord._host import arguments
 from concoord._host.arguments import Arguments
 from concoord._host.code import absent_classes, ready_made_files
+from concoord._host.code.installed import is_restart
 from concoord._host.json.methods import JsonMethods
 from concoord._host.json.results import plain, plain_outcome
 from concoord._host.platform_parts import platform_parts
@@ -177,6 +178,8 @@ class Host:
                 names, sources, self._renames, self._installed, is_renewing=self._is_renewing
             )
         interfaces, fingerprint, files = code
+        if sources is None and (self._installed is not None or not is_restart()):
+            self._refuse_lost_state(files)
         if sources is None or self._is_converting or self._is_renewing:
             from concoord._host.migration import outlines  # most workers never need it
 
@@ -189,6 +192,13 @@ class Host:
         warnings = self.hosted.warnings() if sources is None else []
         needs_renewal = sources is not None and bool(ready_made_files.changed_in(files))
         return Loaded(interfaces, fingerprint, files, warnings, platform, needs_renewal)
+
+    def _refuse_lost_state(self, files: dict[str, bytes]) -> None:
+        own = (it for it in self.hosted.values() if not it.name.startswith("concoord."))
+        if classes := {it.name: it.cls for it in own if not it.absent}:
+            from concoord._host.check import refusal  # most workers never need it
+
+            refusal.refuse_lost_state(classes, files, self._installed)
 
     def take_objects(self) -> list[Adopted]:
         """Hand the default object over to the driver. The list is empty if there is none."""

@@ -1,7 +1,8 @@
 """The command `concoord check`: finds non-deterministic code, and what can't be saved or sent.
 
 The check reads the class and all definitions that it reaches, and applies the rules of
-`check_rules` to each node of their syntax trees. Then it creates an object and pickles it.
+`concoord._host.check` and `check_rules` to their syntax trees. Then it creates an object and
+pickles it.
 
 A note is about code that is slow, or may be wrong. Notes go to standard error, and affect no exit
 code.
@@ -13,7 +14,6 @@ import argparse
 import contextlib
 import gc
 import json
-import linecache
 import os
 import re
 import sys
@@ -21,6 +21,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._base.index import indexes_of
 from concoord._base.interface import is_explicit
+from concoord._host.check import refusal
+from concoord._host.check.program import Program, assignments, file_of, is_local
 from concoord._host.code import signatures
 from concoord._host.code.classes import LOST_HOOK, lost_hook_replacement
 from concoord._host.code.index_keys import KeyReader
@@ -34,12 +36,10 @@ from concoord._tools.check_optional import may_be_none
 from concoord._tools.check_rules import (
     EFFECTS,
     REMEDIES,
-    assignments,
     changes_decimal_context,
     draws_known_secret,
     faults,
 )
-from concoord._tools.program import Program, file_of, is_local
 from concoord._tools.terminal import complain, one_line, write
 
 if TYPE_CHECKING:
@@ -124,6 +124,8 @@ def _first_of_each_line(found: list[Finding]) -> list[Finding]:
 
 
 def _in_source(program: Program, cls: type) -> Iterator[Finding]:
+    for node, (rule, problem) in refusal.faults(program):
+        yield from _report(program, node, rule, problem)
     for node in program.reached():
         for rule, problem in faults(program, node):
             yield from _report(program, node, rule, problem)
@@ -227,15 +229,10 @@ def _definition(program: Program, name: str) -> ast.AST:
 def _report(program: Program, node: ast.AST, rule: str, problem: str) -> Iterator[Finding]:
     """Yield the finding for a node, unless a comment silences it."""
     module, hosted = program.module_of[node], program.module_of[program.classes[0]]
-    if is_local(hosted) and not is_local(module) and not _is_silenced(module, node):
+    if is_local(hosted) and not is_local(module) and not program.is_silenced(node):
         # Users can't edit a library, so point to the class that inherits the fault.
         problem += f" (inherited from module {module})"
         node, module = program.classes[0], hosted
-    if not _is_silenced(module, node):
+    if not program.is_silenced(node):
         file, line = os.path.relpath(file_of(module)), getattr(node, "lineno", 1)
         yield Finding(file, line, rule, problem, REMEDIES[rule])
-
-
-def _is_silenced(module: str, node: ast.AST) -> bool:
-    line = linecache.getline(file_of(module), getattr(node, "lineno", 1))
-    return signatures.IGNORE.search(line) is not None

@@ -12,7 +12,7 @@ from concoord._host.runtime.atomic_classes import is_atomic_class
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from concoord._tools.program import Program
+    from concoord._host.check.program import Program
 
 HOOKS = {LOST_HOOK, CANCELLED_HOOK, REMOVING_HOOK}
 MARKS = {"concoord.atomic", "concoord.readonly"}

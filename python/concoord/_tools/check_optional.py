@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from concoord._tools.program import Program
+    from concoord._host.check.program import Program
 
 
 def may_be_none(program: Program, attribute: str) -> bool:

@@ -8,44 +8,30 @@ differ, such as a set of objects that are ordered by their memory addresses.
 from __future__ import annotations
 
 import ast
-import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from concoord._tools.check_rules import (
-    Fault,
-    assignments,
-    changed_path,
-    classes_at,
-    matches,
-    value_of,
-)
+from concoord._host.check.program import assignments, attribute_of_self, matches, value_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from concoord._tools.program import Program
+    from concoord._host.check.program import Fault, Program
 
 KEEPS_ORDER = r"list | tuple | iter | enumerate | zip | map | filter | .*\.(join|extend|deque)"
 IGNORES_ORDER = r"sorted | set | frozenset | any | all | min | max | sum"
-SHALLOW_COPIES = r"dict | list | copy\.copy | collections\.(OrderedDict|deque)"
-VARYING = r"""(random|secrets)\.\w+ | uuid\.uuid[14678] | os\.urandom | concoord\.log_time
-    | time\.(time|monotonic|perf_counter)(_ns)? | datetime\.date(time)?\.(now|utcnow|today)"""
 METHODS_OF = {"hash": ["__hash__"], "repr": ["__repr__"], "str": ["__str__", "__repr__"]}
 """Built-in functions whose result depends on a memory address, each with the methods that fix it.
 
 A class that defines one of the listed methods is safe for that function.
 """
-MUTABLE = list, dict, set, bytearray
 
 
 def faults(program: Program, node: ast.AST) -> Iterator[Fault]:
     """Yield the problems of one syntax node. The caller examines its children separately."""
     yield from _check_address(program, node)
-    if name := _attribute_of_self(node):
+    if name := attribute_of_self(node):
         yield from _check_order(program, node, name)
-        yield from _check_copy(program, node, name)
         yield from _check_lookup(program, node, name)
-        yield from _check_cached(program, node, name)
 
 
 def _check_address(program: Program, node: ast.AST) -> Iterator[Fault]:
@@ -100,7 +86,7 @@ def _ignores_order(program: Program, items: ast.AST) -> bool:
 def _classes_in_set(program: Program, node: ast.AST, name: str) -> Iterator[type]:
     """If `self.<name>` is a set, yield the user's classes that its items are known to have."""
     found: list[type | None] = []
-    for statement in assignments(classes_at(program, node), name):
+    for statement in assignments(program.classes_at(node), name):
         match statement:
             case ast.AnnAssign(annotation=ast.Subscript(ast.Name("set" | "frozenset"), item)):
                 found.append(_own_class(program, item))
@@ -112,7 +98,7 @@ def _classes_in_set(program: Program, node: ast.AST, name: str) -> Iterator[type
         for each in _nodes_of_class(program, node):
             match each:
                 case ast.Call(ast.Attribute(owner, "add"), [item]):
-                    if _attribute_of_self(owner) == name:
+                    if attribute_of_self(owner) == name:
                         found.append(_class_of(program, item))
     return filter(None, found)
 
@@ -120,64 +106,6 @@ def _classes_in_set(program: Program, node: ast.AST, name: str) -> Iterator[type
 def _is_set(program: Program, value: ast.AST) -> bool:
     is_call = isinstance(value, ast.Call) and program.resolve(value.func) == "set"
     return is_call or isinstance(value, (ast.Set, ast.SetComp))
-
-
-def _check_copy(program: Program, node: ast.AST, name: str) -> Iterator[Fault]:
-    """Report an attribute that is set to a mutable global, and is later changed.
-
-    A shallow copy of the global is reported, too, if the class changes a value nested in it.
-    """
-    statement = program.parent[node]
-    if not isinstance(statement, (ast.Assign, ast.AnnAssign)) or statement.value in {None, node}:
-        return
-    depth = _deepest_change(program, node, name)
-    value = value_of(program, statement.value or node)
-    if depth > 0 and isinstance(_global(program, value), MUTABLE):
-        problem = (
-            f"the class changes self.{name}, but that is the global {ast.unparse(value)}, which "
-            "all objects share"
-        )
-        yield "copy", problem
-    for source in _copied_by(program, value) if depth > 1 else ():
-        copied = _global(program, source)
-        parts = copied.values() if isinstance(copied, dict) else copied
-        if isinstance(copied, MUTABLE) and any(isinstance(it, MUTABLE) for it in parts):
-            problem = (
-                f"the class changes values inside self.{name}, but that is only a shallow copy of "
-                f"the global {ast.unparse(source)}, so all objects share these values"
-            )
-            yield "copy", problem
-
-
-def _copied_by(program: Program, value: ast.AST) -> list[ast.expr]:
-    """If an expression makes a shallow copy, as `dict(x)` does, return the copied containers."""
-    match value:
-        case ast.Call(ast.Attribute(source, "copy"), []):
-            return [source]
-        case ast.Call(function, [source]) if matches(SHALLOW_COPIES, program.resolve(function)):
-            return [source]
-        case ast.Dict(keys, values):
-            return [it for key, it in zip(keys, values, strict=True) if key is None]
-        case ast.BinOp(left, ast.BitOr() | ast.Add(), right):
-            return [left, right]
-        case ast.Subscript(source, ast.Slice()):
-            return [source]
-    return []
-
-
-def _deepest_change(program: Program, node: ast.AST, name: str) -> int:
-    """Return how deep inside `self.<name>` the class makes changes.
-
-    0 means never, 1 means in the value itself, and higher numbers mean in a nested value.
-    """
-    depths = [0]
-    for each in _nodes_of_class(program, node):
-        path = changed_path(program, each)
-        # An assignment such as `a.b[0] = 1` changes the container `a.b`, not the old `a.b[0]`.
-        changed = path[1:-1] if path and path[-1] is each else path[1:]
-        if changed and _attribute_of_self(changed[0]) == name:
-            depths.append(len(changed))
-    return max(depths)
 
 
 def _check_lookup(program: Program, node: ast.AST, name: str) -> Iterator[Fault]:
@@ -198,30 +126,19 @@ def _knows_keys(program: Program, node: ast.AST, name: str) -> bool:
     If so, it probably tests or lists the keys first, and the lookup adds no missing key.
     """
     method = program.enclosing(node, ast.FunctionDef)[-1]
-    users = [program.parent[it] for it in ast.walk(method) if _attribute_of_self(it) == name]
+    users = [program.parent[it] for it in ast.walk(method) if attribute_of_self(it) == name]
     return not all(isinstance(it, ast.Subscript) for it in users)
-
-
-def _check_cached(program: Program, node: ast.AST, name: str) -> Iterator[Fault]:
-    for method in program.members(classes_at(program, node), name):
-        marks = map(program.resolve, getattr(method, "decorator_list", ()))
-        if "functools.cached_property" not in marks:
-            continue
-        calls = [program.resolve(it.func) for it in ast.walk(method) if isinstance(it, ast.Call)]
-        varying = [it for it in calls if matches(VARYING, it)]
-        if varying and (reader := _reader_of(program, node)):
-            yield "cached", f"{reader} is marked @readonly, but self.{name} stores {varying[0]}()"
 
 
 def _reader_of(program: Program, node: ast.AST) -> str | None:
     """Return the name of a read-only method that runs a node, directly or through `self` calls."""
-    classes = classes_at(program, node)
+    classes = program.classes_at(node)
     methods = [it for cls in classes for it in cls.body if isinstance(it, ast.FunctionDef)]
     pending = program.enclosing(node, ast.FunctionDef)[-1:]
     for method in pending:
         if "concoord.readonly" in map(program.resolve, method.decorator_list):
             return method.name
-        callers = (it for it in methods if method.name in map(_attribute_of_self, ast.walk(it)))
+        callers = (it for it in methods if method.name in map(attribute_of_self, ast.walk(it)))
         pending += [it for it in callers if it not in pending]
     return None
 
@@ -231,7 +148,7 @@ def _class_of(program: Program, node: ast.AST) -> type | None:
     match value := value_of(program, node):
         case ast.Call(function):
             return _own_class(program, function)
-        case ast.Name("self") if classes := classes_at(program, value):
+        case ast.Name("self") if classes := program.classes_at(value):
             return _defined_by(program, classes[0])
         case ast.Name():
             hints = [getattr(it, "annotation", None) for it in program.bindings(value)]
@@ -250,9 +167,9 @@ def _own_class(program: Program, name: ast.AST) -> type | None:
 
 
 def _defined_by(program: Program, definition: ast.ClassDef) -> type | None:
-    cls: Any = vars(sys.modules[program.module_of[definition]]).get(definition.name)
+    cls = program.defined_by(definition)
     # Ignore a class that has subclasses. The value could belong to one with other methods.
-    return cls if issubclass(type(cls), type) and not type.__subclasses__(cls) else None
+    return cls if cls is not None and not type.__subclasses__(cls) else None
 
 
 def _inherits(cls: type, *methods: str) -> bool:
@@ -260,33 +177,18 @@ def _inherits(cls: type, *methods: str) -> bool:
     return all(getattr(cls, it) is getattr(object, it) for it in methods)
 
 
-def _global(program: Program, node: ast.AST) -> Any:
-    """Return the value of a user's global variable if it is a mutable built-in container."""
-    full_name = program.resolve(node)
-    module, _, name = full_name.rpartition(".")
-    value = vars(sys.modules[module]).get(name) if program.find(full_name) else None
-    return value if issubclass(type(value), MUTABLE) else None
-
-
 def _assigned_values(program: Program, node: ast.AST, name: str) -> Iterator[ast.AST]:
     """Yield each expression that the class around a node assigns to `self.<name>`."""
-    for statement in assignments(classes_at(program, node), name):
+    for statement in assignments(program.classes_at(node), name):
         targets = getattr(statement, "targets", None) or [getattr(statement, "target", None)]
         value = getattr(statement, "value", None)
         for target in targets:
             if isinstance(target, ast.Tuple) and isinstance(value, ast.Tuple):
                 pairs = zip(target.elts, value.elts, strict=False)
-                yield from (it for each, it in pairs if _attribute_of_self(each) == name)
-            elif value and _attribute_of_self(target) == name:
+                yield from (it for each, it in pairs if attribute_of_self(each) == name)
+            elif value and attribute_of_self(target) == name:
                 yield value_of(program, value)
 
 
 def _nodes_of_class(program: Program, node: ast.AST) -> Iterator[ast.AST]:
-    return (each for cls in classes_at(program, node) for each in ast.walk(cls))
-
-
-def _attribute_of_self(node: ast.AST | None) -> str | None:
-    match node:
-        case ast.Attribute(ast.Name("self"), name):
-            return name
-    return None
+    return (each for cls in program.classes_at(node) for each in ast.walk(cls))

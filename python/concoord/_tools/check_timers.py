@@ -10,13 +10,13 @@ from __future__ import annotations
 import ast
 from typing import TYPE_CHECKING
 
-from concoord._tools.check_rules import matches, value_of
-from concoord._tools.check_state import VARYING
+from concoord._host.check.caches import VARYING
+from concoord._host.check.program import matches, value_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from concoord._tools.program import Program
+    from concoord._host.check.program import Program
 
 TIMERS = r"concoord\.(call_later | call_at)"
 NOT_IN_KEYS = "delay", "priority", "key", "per_key"
