@@ -84,8 +84,8 @@ class Shop:
         yield
 
     @staticmethod
-    def bad_generator():
-        yield
+    def pages():
+        yield 1
 
     @concoord.readonly
     @concoord.atomic

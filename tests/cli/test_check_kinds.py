@@ -49,5 +49,5 @@ def test_each_finding_has_its_rule(tmp_path):
     command = [*CONCOORD, "check", "--json", "hall.Hall"]
     done = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path)
     rules = [it["rule"] for it in json.loads(done.stdout)]
-    assert rules == ["order", "address", "random", "generator", "async", "readonly", "network"]
+    assert rules == ["order", "address", "random", "async", "readonly", "network"]
     assert done.returncode == 14

@@ -48,12 +48,13 @@ def test_local_objects_report_them_and_refuse_only_calls_that_must_fail(collecto
     with pytest.raises(TypeError, match="Use a plain def"):
         shop.forward()
     assert (shop.bad_result_untrue(), shop.converted()) == (1, [1])
+    assert list(shop.pages()) == [1]
 
 
 @pytest.mark.parametrize(("version", "words"), [(1, "cannot encode"), (2, "would not run it")])
 def test_worker_hosts_the_class_and_keeps_the_errors_of_version_1(version, words) -> None:
     with WorkerProcess("unsendable.Shop", version=version) as worker:
-        assert words in str(worker.call("bad_generator").error)
+        assert words in str(worker.call("pages").error)
         assert words in str(worker.read("bad_async_generator").error)
         assert worker.call("add") == 1
 

@@ -1,7 +1,8 @@
 """Finds the methods whose results no client can get, before anybody calls them.
 
-The call of an `async def` method or a generator runs none of its code, and always fails. An
-annotation proves less, since nothing enforces it. So only the first kind of call is refused.
+The call of an `async def` method runs none of its code, and always fails. An annotation proves
+less, since nothing enforces it. So only the first kind of call is refused. A generator is no fault:
+a proxy from `get` runs it as a facet, and only the calls of other proxies are refused.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ def lazy_methods(cls: type) -> dict[str, Fault]:
 
 def faults(cls: type) -> Iterator[Fault]:
     """Yield the faults of the methods, unless they are silenced or of the standard library."""
-    lazy = lazy_methods(cls)
+    lazy = {name: it for name, it in lazy_methods(cls).items() if it.rule != "generator"}
     for name, function in _functions(cls).items():
         if str(function.__module__).partition(".")[0] in sys.stdlib_module_names:
             continue
