@@ -60,6 +60,18 @@ def test_open_accepts_stored_code_also_beside_a_new_class(project: Project) -> N
 
 
 @pytest.mark.cluster
+def test_restore_and_dev_accept_stored_code(project: Project) -> None:
+    project.write("shop.py", LOSING + AS_IN_OLD_RELEASE)
+    project.write("old", "")
+    project.output(OPEN + "cart.add(1)")
+    assert project.command("snapshot", "save", "backup", "-b", "./data").returncode == 0
+    (project.folder / "old").unlink()
+    where = "-a", "127.0.0.1", "-p", "14000", "--data-dir", "restored"
+    done = project.command("snapshot", "restore", "backup", "-o", "shop.Cart", "--no-serve", *where)
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.cluster
 @pytest.mark.parametrize("command", [("replica", "-a", "127.0.0.1", "-o"), ("dev", *ANY_PORTS)])
 def test_command_refuses_to_start(project: Project, command: tuple[str, ...]) -> None:
     project.write("shop.py", LOSING)

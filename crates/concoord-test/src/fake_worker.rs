@@ -304,6 +304,7 @@ fn receive(socket: &UnixStream, pending: &mut BytesMut, pipes: &mut VecDeque<Fil
 /// [`run`].
 pub fn command(test: &str) -> Vec<OsString> {
     let this = env::current_exe().expect("the program has a path");
-    let arguments = [test, "--exact", "--ignored", "--nocapture"].map(OsString::from);
+    // After `--`, the harness takes the options of a worker for names of further tests.
+    let arguments = [test, "--exact", "--ignored", "--nocapture", "--"].map(OsString::from);
     [this.into()].into_iter().chain(arguments).collect()
 }

@@ -20,7 +20,6 @@ from concoord._concoord import JSON_MARK, Contents
 from concoord._host import arguments
 from concoord._host.arguments import Arguments
 from concoord._host.code import absent_classes, ready_made_files
-from concoord._host.code.installed import is_restart
 from concoord._host.json.methods import JsonMethods
 from concoord._host.json.results import plain, plain_outcome
 from concoord._host.platform_parts import platform_parts
@@ -141,6 +140,7 @@ class Host:
         *,
         is_converting: bool = False,
         is_renewing: bool = False,
+        has_stored_code: bool = False,
     ) -> None:
         """Create the host of these classes.
 
@@ -150,10 +150,12 @@ class Host:
         A worker that `is_converting` takes part in a conversion. If it gets the notes of the old
         code, it exports the stored objects in place of the old worker. If it migrates the objects,
         its source files are the stored ones, so it does not run their migration hooks again.
-        `code/ready_made_files.py` explains `is_renewing`.
+        `code/ready_made_files.py` explains `is_renewing`. A worker whose replica `has_stored_code`
+        refuses no file for its findings, because stored data must always open.
         """
         self._is_converting = is_converting
         self._is_renewing = is_renewing
+        self._has_stored_code = has_stored_code
         self._old_notes: dict[str, bytes] | None = None
         self._renames = renames
         self._installed = installed
@@ -178,7 +180,7 @@ class Host:
                 names, sources, self._renames, self._installed, is_renewing=self._is_renewing
             )
         interfaces, fingerprint, files = code
-        if sources is None and (self._installed is not None or not is_restart()):
+        if sources is None and not self._has_stored_code:
             self._refuse_lost_state(files)
         if sources is None or self._is_converting or self._is_renewing:
             from concoord._host.migration import outlines  # most workers never need it

@@ -23,6 +23,9 @@ CONVERTING = "--converting"
 RENEWING = "--renewing"
 """The argument of a worker that renews the ready-made classes. See `code/ready_made_files.py`."""
 
+STORED = "--stored"
+"""The argument of a worker whose replica has stored code. It refuses no code for its findings."""
+
 YOUNG_CONTAINERS_MAX = 10_000
 """Python collects garbage after 700 new containers, which takes a third of the time of a load."""
 
@@ -119,7 +122,7 @@ def _serve(worker: Worker) -> None:
     duration.needs_numbers = determinism.is_version_1
     duration.parse_text = parse_by_version
     arguments = sys.argv[1:]
-    options = OPTION, CONVERTING, RENEWING
+    options = OPTION, CONVERTING, RENEWING, STORED
     renames = Renames.parse([it for it in arguments if not it.startswith(options)])
     paths = [it.removeprefix(OPTION) for it in arguments if it.startswith(OPTION)]
     installed = Installed.read(paths[0]) if paths else None
@@ -131,6 +134,7 @@ def _serve(worker: Worker) -> None:
         installed=installed,
         is_converting=CONVERTING in arguments,
         is_renewing=RENEWING in arguments,
+        has_stored_code=STORED in arguments,
     )
     worker.serve(host)
 

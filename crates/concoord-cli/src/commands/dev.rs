@@ -26,6 +26,7 @@ use concoord_protocol::builtin;
 use concoord_protocol::classes::{Interfaces, Prefer, READY_MADE};
 use concoord_protocol::code::Code;
 use concoord_server::node::config::WorkerSpec;
+use concoord_server::storage::stored_class;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -92,7 +93,7 @@ pub(crate) fn run(
         Vec::from_iter(options.classes.iter().filter(|it| !expanded.contains(it)).cloned());
     let named = full_names(&expanded)?;
     let replicas = if options.data_dir.is_some() { 1 } else { 3 };
-    let interfaces = load_interfaces(&named, &python)?;
+    let interfaces = load_interfaces(&named, &python, options.data_dir.as_deref())?;
     // They need the Python package, which a build with cargo lacks.
     let ready_made = READY_MADE.into_iter().filter(|_| installed.is_some()).map(String::from);
     let mut classes = named.clone();
@@ -173,14 +174,23 @@ fn full_names(names: &[String]) -> Result<Vec<String>, Failure> {
 }
 
 /// Loads the classes before the replicas do, so that a mistake in them is reported only once.
-fn load_interfaces(classes: &[String], python: &Path) -> Result<Vec<Interface>, Failure> {
+fn load_interfaces(
+    classes: &[String],
+    python: &Path,
+    data_dir: Option<&Path>,
+) -> Result<Vec<Interface>, Failure> {
     let mut hosted = classes.to_vec();
     hosted.retain(|class| builtin::interface(class).is_none());
     let code = if hosted.is_empty() {
         Code::default()
     } else {
+        let mut spec = WorkerSpec::python(&[python.into()], hosted);
+        if data_dir.and_then(stored_class).is_some() {
+            // The first upgrade checks the files that have changed.
+            spec.accept_stored_code();
+        }
         // The check repeats the warnings.
-        upgrade::new_code::local_code(&WorkerSpec::python(&[python.into()], hosted))?.0
+        upgrade::new_code::local_code(&spec)?.0
     };
     let mut loaded = code.interfaces.iter();
     let interfaces =

@@ -251,6 +251,14 @@ impl WorkerSpec {
         spec
     }
 
+    /// Tells the worker that the code is already stored, in a data folder or a backup. It then refuses no
+    /// file of this host for a finding of `concoord check`, because stored data must always open.
+    pub fn accept_stored_code(&mut self) {
+        for command in &mut self.commands {
+            command.push("--stored".into());
+        }
+    }
+
     /// The worker for Python classes, with these interpreters.
     #[must_use]
     pub fn python(pythons: &[PathBuf], classes: Vec<String>) -> Self {

@@ -138,8 +138,10 @@ async fn run_incarnations(
     if let Some(backup) = &config.restore {
         let added = local_code::add_classes_of(backup, &mut config.object);
         added.map_err(|error| RunError::Stopped(error.to_string()))?;
+        config.object.worker.accept_stored_code();
     } else if let Some(class) = config.data_dir.as_deref().and_then(stored_class) {
         config.object.class = class;
+        config.object.worker.accept_stored_code();
     }
     let folder = config.data_dir.as_ref().and_then(|it| std::path::absolute(it).ok());
     config.object.worker.spool_folder = folder;

@@ -7,7 +7,6 @@ That worker never runs the installed code. It gets a description in a file, whic
 from __future__ import annotations
 
 import json
-import os
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, NotRequired, TypedDict
 
@@ -18,9 +17,6 @@ if TYPE_CHECKING:
 
 OPTION = "--installed="
 """Begins the worker's argument that names the file with the description."""
-
-_DATA_FOLDER = "CONCOORD_SPOOL"
-"""The variable with the data folder of the worker's replica. It is empty if there is none."""
 
 
 class IndexDescription(TypedDict):
@@ -84,13 +80,3 @@ class Installed(NamedTuple):
                         f"{parent} that does not exist"
                     )
         return warnings
-
-
-def is_restart() -> bool:
-    """Return whether the worker's replica has stored code, and so installs no file of this host."""
-    folder = os.environ.get(_DATA_FOLDER, "")
-    try:
-        # `crates/concoord-server/src/storage/identity_file.rs` writes this line.
-        return bool(folder) and b"\nused true\n" in Path(folder, "identity").read_bytes()
-    except OSError:
-        return False
