@@ -107,13 +107,12 @@ def test_equality_concerns_the_class_and_the_name(db, name):
             db.get(Cart, wrong)
 
 
-def test_assignment_within_the_copy_of_an_attribute_changes_only_the_copy(db, name):
+def test_assignment_within_the_copy_of_an_attribute_raises(db, name):
     cart = db.get(Cart, name)
-    address = cart.notes["to"][0]
-    address.lines = []
-    assert cart.echo(address).lines == []
+    with pytest.raises(TypeError, match="would be lost"):
+        cart.notes["to"][0].lines = []
     assert cart.notes["to"][0].lines == ["Elm Street"]
-    assert db.get(Clerk).attempt("field") is None
+    assert "would be lost" in db.get(Clerk).attempt("field")
     assert db.get(Cart, "tried").notes["to"][0].lines == ["Elm Street"]
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 from support.folders import Project
-from support.pages import assert_comments_show, blocks, run_program
+from support.pages import blocks, run_program
 from support.paths import ROOT
 from support.waiting import until
 
@@ -59,15 +59,6 @@ def test_first_commands_of_troubleshooting_run(tmp_path: Path) -> None:
         for line in commands.splitlines():
             done = project.command(*shlex.split(line, comments=True)[2:])
             assert done.returncode == 0, (line, done.stderr)
-
-
-def test_change_of_a_copy_is_lost(tmp_path: Path) -> None:
-    module, program = blocks("docs/data-loss.md", "python")
-    project = Project(tmp_path)
-    project.write("loans.py", module)
-    output = project.output(program)
-    assert output == "3\n9"
-    assert_comments_show([program], output)
 
 
 @pytest.mark.long

@@ -80,8 +80,8 @@ def test_mapping_is_stored_but_not_copied():
     assert plain.copy_mutable_parts(value) is None
 
 
-def test_copy_of_an_attribute_is_plain_unless_it_has_a_frozen_container():
-    assert compare(frozen.frozen(Line("tea")))
+def test_copy_of_an_attribute_is_left_to_pickle():
+    assert plain.copy(frozen.frozen(Line("tea"))) is None
     assert plain.copy(frozen.frozen(Line(["tea"]))) is None
 
 

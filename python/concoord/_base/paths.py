@@ -43,8 +43,8 @@ _OPEN_BASES = (
 _CLOSED_MODULES = re.compile(r"uuid|concoord|concoord\.(_|threadingobject).*")
 """The attributes of these modules' classes, such as `SortedDict`, are not the user's data."""
 
-_FROZEN_MODULE = "concoord._values.frozen"
-"""A read-only dict of this module is stored as a plain dict, so a path treats both alike."""
+_FROZEN_MODULES = "concoord._values.frozen", "concoord._values.frozen_instances"
+"""A read-only value of these modules is stored as a plain one, so a path treats both alike."""
 
 _COMPILED_CLASS = 1 << 8
 """CPython's flag for a class that is not written in Python."""
@@ -216,7 +216,7 @@ def _is_open_base(base: type, names: Any) -> bool:
     """Return whether a base class lets pickle copy an instance into the record of its object."""
     module = names.get("__module__")
     module = module if type(module) is str else ""
-    if any(base is it for it in _OPEN_BASES) or module == _FROZEN_MODULE:
+    if any(base is it for it in _OPEN_BASES) or module in _FROZEN_MODULES:
         return True
     if base is enum.Enum or _CLOSED_MODULES.fullmatch(module):
         return False

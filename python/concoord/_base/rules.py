@@ -144,6 +144,8 @@ class Rules:
     """Setting a timer raises `AttributeError` if the object lacks the method."""
     compares_constructors: bool = _since(6)
     """An upgrade refuses an incomplete rename of an attribute, and another type of container."""
+    freezes_instances: bool = _since(6)
+    """The instances in the copy of an attribute refuse assignments."""
 
 
 def _of(version: int) -> Rules:

@@ -41,7 +41,7 @@ from concoord._host.runtime import scope
 from concoord._host.runtime.callers import Caller
 from concoord._host.runtime.copies import copy, detached
 from concoord._host.state import pickling, sentinels
-from concoord._values import caller_warnings, forwarding
+from concoord._values import caller_warnings, forwarding, frozen
 from concoord._values.effort import call_budget
 from concoord._values.forwarding import NOT_GIVEN
 from concoord._values.in_process import InProcess
@@ -433,7 +433,7 @@ class LocalObjects:
 
     def _run(self, apply: Callable[[LocalStep], bool], calls: list[Call]) -> tuple[bool, LocalStep]:
         """Run one step. Return whether it has succeeded."""
-        with one_local_step, self._activated(), outside_of_block():
+        with one_local_step, self._activated(), outside_of_block(), frozen.local_call():
             self._step += 1
             step = LocalStep(self._step, self._clock_ms, self.caller, calls)
             has_succeeded = apply(step)

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from concoord._base import hooks, rules
 from concoord._values import caller_warnings, checks
 from concoord._values.adapter import annotations_of
+from concoord._values.frozen_instances import own_subclasses
 from concoord._values.kinds import adapter_of, is_model
 from concoord.standin import Record, Row
 
@@ -209,8 +210,7 @@ def _may_be(container: Any, annotation: Any) -> bool:
 
 
 def _with_subclasses(cls: type) -> list[type]:
-    subclasses: list[type] = type.__subclasses__(cls)
-    return [cls, *(it for each in subclasses for it in _with_subclasses(each))]
+    return [cls, *(it for each in own_subclasses(cls) for it in _with_subclasses(each))]
 
 
 @functools.lru_cache(maxsize=1024)

@@ -2,12 +2,12 @@
 
 A proxy returns a copy of each attribute, so `cart.items.append(1)` would change only that copy. To
 *freeze* a copy is to replace its lists, dicts, sets and containers of `collections` by subclasses
-that raise `TypeError` at a change, and to make its arrays read-only. Other instances still accept
-assignments, since an instance of a subclass would not equal the original.
+that raise `TypeError` at a change, and to make its arrays read-only. Its instances refuse
+assignments, as `frozen_instances.py` describes.
 
-In a client, a copy stays frozen. In a worker, a container refuses changes only until the call that
-has got the copy ends. The reason is that an object may store the copy: a replica that loads this
-object from its record gets a plain container, and all replicas must behave alike.
+In a client, a copy stays frozen. In a method, it refuses changes only until the call that has got
+the copy ends. The reason is that an object may store the copy: a replica that loads this object
+from its record gets plain values, and all replicas must behave alike.
 """
 
 from __future__ import annotations
@@ -25,14 +25,18 @@ import itertools
 import logging
 import pathlib
 import sys
+import threading
 import types
 import uuid
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
+from concoord._base import rules
+from concoord._values import frozen_instances
+from concoord._values.frozen_instances import is_named_as_cache
 from concoord._values.warning_signs import signs
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Iterator
 
 ADVICE = (
     "this is a copy of an attribute, so the change would be lost: call a method of the object "
@@ -59,15 +63,28 @@ _SCALARS = frozenset({
 _SHARED = type, types.FunctionType, types.ModuleType, logging.Logger
 """Pickle stores instances of these classes by name, so a copy shares them with its original."""
 
+_MARKS_OF_FIELDS = (
+    "__dataclass_fields__", "__attrs_attrs__", "__pydantic_validator__", "__concoord_origin__",
+)  # fmt: skip
+"""A dataclass, an attrs class, a model of pydantic and a stand-in each have one of these."""
+
 _DICTS_OF_MODELS = "__pydantic_private__", "__pydantic_extra__"
 """The dicts in which a model of pydantic keeps its private and its extra attributes."""
 
-_of_this_call: dict[int, Any] | None = None
-"""In a worker: the containers that the running call has frozen, by their ids.
 
-Only these containers refuse changes. Outside of a worker, this is `None`, and all frozen containers
-refuse changes.
-"""
+class _Call(threading.local):
+    """What the running call of a hosted method has frozen."""
+
+    containers: dict[int, Any] | None = None
+    """The containers, by their ids. Only these refuse changes.
+
+    In a client, this is `None`, and all frozen containers refuse changes.
+    """
+    thaws: list[Callable[[], object]] | None = None
+    """In an atomic method: the functions that let its instances and arrays accept changes again."""
+
+
+_this_call = _Call()
 
 
 def begin_call() -> None:
@@ -75,13 +92,48 @@ def begin_call() -> None:
 
     A frozen container is a part of an attribute's copy, and raises `TypeError` at a change.
     """
-    global _of_this_call
-    _of_this_call = {}
+    _this_call.containers = {}
+
+
+@contextlib.contextmanager
+def local_call() -> Iterator[None]:
+    """Treat the block as a call in a worker. Afterwards, this thread is a client again."""
+    before = _this_call.containers
+    begin_call()
+    try:
+        yield
+    finally:
+        _this_call.containers = before
+
+
+def begin_atomic() -> bool:
+    """Begin an atomic method. Return whether it is the outermost, and so must call `end_atomic`."""
+    if _this_call.thaws is not None:
+        return False
+    _this_call.thaws = []
+    return True
+
+
+def end_atomic() -> None:
+    """Thaw the instances and arrays that were frozen during the outermost atomic method.
+
+    This can't wait for the next call. That may be a read, which only one replica runs, and a
+    checkpoint must find the same classes on all replicas.
+    """
+    thaws = _this_call.thaws
+    _this_call.thaws = None
+    for thaw in thaws or ():
+        thaw()
 
 
 def _note(container: Any) -> None:
-    if _of_this_call is not None:
-        _of_this_call[id(container)] = container
+    if _this_call.containers is not None:
+        _this_call.containers[id(container)] = container
+
+
+def _note_thaw(thaw: Callable[[], object]) -> None:
+    if _this_call.thaws is not None and rules.current.freezes_instances:
+        _this_call.thaws.append(thaw)
 
 
 class _Seen(dict[int, tuple[Any, Any]]):
@@ -96,7 +148,7 @@ class _Seen(dict[int, tuple[Any, Any]]):
 
 
 def frozen(value: Any) -> Any:
-    """Return an equal value whose containers refuse changes.
+    """Return an equal value that refuses changes.
 
     The instances in `value` are changed in place, so `value` must be a copy that nobody else uses.
     """
@@ -108,7 +160,10 @@ def frozen(value: Any) -> Any:
     result = _frozen(value, seen)
     # A long chain of instances would exceed the recursion limit, so a loop visits the instances.
     while seen.instances:
-        _freeze_attributes(seen.instances.pop(), seen)
+        instance = seen.instances.pop()
+        _freeze_attributes(instance, seen)
+        if rules.current.freezes_instances:
+            _refuse_assignments(instance)
     return result
 
 
@@ -136,6 +191,8 @@ def _frozen(value: Any, seen: _Seen) -> Any:
     cls = type(value)
     if cls in _SCALARS or issubclass(cls, enum.Enum) or _is_fraction(cls):
         return value
+    if frozen_instances.is_frozen_class(cls):
+        return value
     if id(value) in seen:
         return seen[id(value)][1]
     if cls in _FROZEN:
@@ -160,8 +217,9 @@ def _frozen(value: Any, seen: _Seen) -> Any:
         return result
     seen[id(value)] = value, value
     seen.instances.append(value)
-    if _is_array(cls):
+    if _is_array(cls) and value.flags.writeable:
         value.setflags(write=False)
+        _note_thaw(functools.partial(value.setflags, write=True))
     return value
 
 
@@ -175,11 +233,13 @@ def _freeze_instances_in(values: Iterable[Any], seen: _Seen) -> None:
 def _freeze_attributes(value: Any, seen: _Seen) -> None:
     cls = type(value)
     fields = _fields(value)
-    for name in itertools.filterfalse(_is_named_as_cache, fields):
+    for name in itertools.filterfalse(is_named_as_cache, fields):
         object.__setattr__(value, name, _frozen(getattr(value, name), seen))
     for attributes in _dicts_of_model(value):
-        # The containers among these attributes stay plain, since a read may fill a private one.
-        _freeze_instances_in(attributes.values(), seen)
+        if rules.current.freezes_instances:
+            _freeze_values(attributes, seen)
+        else:
+            _freeze_instances_in(attributes.values(), seen)
     if _is_ordinary(cls) or dataclasses.is_dataclass(cls) or hasattr(cls, "__attrs_attrs__"):
         _freeze_ordinary(value, seen)
     if issubclass(cls, dict):
@@ -195,23 +255,47 @@ def _freeze_attributes(value: Any, seen: _Seen) -> None:
 def _freeze_ordinary(value: Any, seen: _Seen) -> None:
     cls: Any = type(value)
     if cls.__dictoffset__:
-        state = {name: it for name, it in vars(value).items() if not _is_named_as_cache(name)}
-        vars(value).update({name: _frozen(it, seen) for name, it in state.items()})
+        _freeze_values(vars(value), seen)
     for slot in _slots_of(cls):
-        if not _is_named_as_cache(slot.__name__):
+        if not is_named_as_cache(slot.__name__):
             with contextlib.suppress(AttributeError):  # the slot is empty
                 slot.__set__(value, _frozen(slot.__get__(value), seen))
 
 
-def _is_named_as_cache(name: str) -> bool:
-    """Return whether a name is private and suggests a cache, as `_cache` or `_cached_total` does.
+def _freeze_values(attributes: dict[str, Any], seen: _Seen) -> None:
+    state = {name: it for name, it in attributes.items() if not is_named_as_cache(name)}
+    attributes.update({name: _frozen(it, seen) for name, it in state.items()})
 
-    Such an attribute is not frozen, because a method that only reads may fill it.
-    """
-    # `_Account__cached_total` is how Python stores `__cached_total`.
-    own_name = name.rstrip("_").rpartition("__")[2].lower()
-    is_cache = own_name.endswith("cache") or "_cached" in f"_{own_name}"
-    return name.startswith("_") and is_cache
+
+def _refuse_assignments(instance: Any) -> None:
+    cls: Any = type(instance)
+    changing_methods = _methods_to_refuse(cls)
+    # The instance may be a sentinel, which is shared with its module instead of being copied.
+    is_bare = cls.__init__ is object.__init__ and not getattr(instance, "__dict__", None)
+    if changing_methods is None or (is_bare and not _slots_of(cls)):
+        return
+    if frozen_instances.freeze(instance, changing_methods):
+        _note_thaw(functools.partial(frozen_instances.thaw, instance))
+
+
+@functools.lru_cache(maxsize=1024)
+def _methods_to_refuse(cls: Any) -> tuple[str, ...] | None:
+    """Return the methods that a frozen instance refuses, or `None` if it must keep its class."""
+    # Python changes an exception when it is raised, and an iterator when it is read.
+    if issubclass(cls, BaseException) or hasattr(cls, "__next__") or _is_immutable(cls):
+        return None
+    if issubclass(cls, tuple(_FROZEN)):
+        return _CHANGES
+    return () if _is_ordinary(cls) or any(hasattr(cls, it) for it in _MARKS_OF_FIELDS) else None
+
+
+def _is_immutable(cls: Any) -> bool:
+    """Return whether a dataclass, a model or an attrs class is declared as frozen."""
+    if dataclasses.is_dataclass(cls):
+        return bool(cast("Any", cls).__dataclass_params__.frozen)
+    if hasattr(cls, "__pydantic_validator__"):
+        return bool(getattr(cls, "model_config", {}).get("frozen"))
+    return cls.__setattr__ is getattr(sys.modules.get("attr._make"), "_frozen_setattrs", None)
 
 
 def _dicts_of_model(instance: object) -> list[dict[str, Any]]:
@@ -280,8 +364,9 @@ def _filled(empty: Any, base: Any, items: Any) -> Any:
 
 
 def _is_thawed(container: Any) -> bool:
-    """Return whether a container accepts changes, since an earlier call of a worker froze it."""
-    return _of_this_call is not None and id(container) not in _of_this_call
+    """Return whether a container accepts changes, since an earlier call of a method froze it."""
+    containers = _this_call.containers
+    return containers is not None and id(container) not in containers
 
 
 def _refusing(change: Any) -> Any:

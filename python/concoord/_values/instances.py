@@ -48,6 +48,7 @@ from concoord._values.adapter import (
 )
 from concoord._values.annotated_classes import Fitter
 from concoord._values.effort import call_budget
+from concoord._values.frozen_instances import plain_class
 from concoord._values.kinds import adapter_of, fields_of, is_model
 from concoord._values.warning_signs import signs
 from concoord.standin import DATACLASS, ENUM, NAMED_TUPLE, VALUE_ENUM, Origin, Record, Row
@@ -160,6 +161,7 @@ def serialize(
         its_adapter, is_hashable, module, name, former = known
         kind, is_ordered, compared, others = its_adapter.take_apart(value)
         return kind, is_hashable, is_ordered, module, name, compared, others + former
+    cls = plain_class(cls)
     if cls is Placeholder:
         value._refuse()  # noqa: SLF001 - of this package
     if cls is own_copies.OwnCopy:

@@ -20,6 +20,7 @@ from concoord._host.state.model_state import slots_of
 from concoord._values import caller_warnings
 from concoord._values.adapter import annotations_of
 from concoord._values.forwarding import name_text
+from concoord._values.frozen_instances import own_subclasses
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -256,7 +257,7 @@ def _annotated_class(cls: type, name: str) -> type | None:
         return None
     is_union = typing.get_origin(hint) in {typing.Union, types.UnionType}
     match [it for it in (typing.get_args(hint) if is_union else [hint]) if it is not type(None)]:
-        case [type() as only] if only is not Any and not type.__subclasses__(only):
+        case [type() as only] if only is not Any and not own_subclasses(only):
             return only
     return None
 

@@ -15,7 +15,7 @@ from concoord._client import object_fields
 from concoord._host.runtime import atomic_classes, copies, determinism, scope
 from concoord._host.runtime.callers import Caller
 from concoord._host.runtime.timers import add_timer, check_timer
-from concoord._values import caller_warnings, forwarding
+from concoord._values import caller_warnings, forwarding, frozen
 from concoord._values.forwarding import NOT_GIVEN
 from concoord._values.in_process import InProcess
 from concoord._values.iterators import as_argument, is_iterator
@@ -129,9 +129,13 @@ def _atomic_function(method: Callable[..., Any], *, is_implied: bool) -> Callabl
         # A hook that saves or loads the object may call its methods. That is no part of any call.
         if is_implied and (scope.current is not scope.running or determinism.is_apart()):
             return method(*args, **kwargs)
-        return (scope.running or running_for("concoord.atomic")).run_atomic(
-            run, method, args, kwargs
-        )
+        running = scope.running or running_for("concoord.atomic")
+        is_outermost = frozen.begin_atomic()
+        try:
+            return running.run_atomic(run, method, args, kwargs)
+        finally:
+            if is_outermost:
+                frozen.end_atomic()
 
     setattr(run, ATOMIC, True)
     return run

@@ -1,0 +1,122 @@
+"""A copy can't be changed by mistake: in a folder, on three replicas, and in `LocalObjects`."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import dataclasses
+import uuid
+
+import attrs
+import borrowing
+import pytest
+from borrowing import Book, Fine, Hold, Loan, Reader
+from support.frames import Raised, WorkerProcess
+
+import concoord
+from concoord import aio
+from concoord.testing import Cluster, LocalObjects
+
+
+@pytest.fixture(scope="module")
+def address():
+    with Cluster(3, borrowing) as cluster:
+        yield cluster.address
+
+
+@pytest.fixture(
+    scope="module",
+    params=["local", *(pytest.param(it, marks=pytest.mark.cluster) for it in ("folder", "three"))],
+)
+def db(request, tmp_path_factory):
+    if request.param == "local":
+        yield LocalObjects(borrowing)
+    elif request.param == "folder":
+        with concoord.open(tmp_path_factory.mktemp("copies") / "data", borrowing) as session:
+            yield session
+    else:
+        with concoord.open(request.getfixturevalue("address")) as session:
+            yield session
+
+
+@pytest.fixture
+def name():
+    return str(uuid.uuid4())
+
+
+def refused():
+    return pytest.raises(TypeError, match="the change would be lost")
+
+
+@pytest.mark.parametrize("attribute", ["loan", "fine", "hold"])
+def test_instance_in_an_attribute_refuses_assignments(db, name, attribute):
+    book = db.get(Book, name)
+    with refused():
+        getattr(book, attribute).days = 9
+    with refused():
+        del getattr(book, attribute).days
+    with refused():
+        db.get(Reader).assign(name, attribute)
+    assert getattr(book, attribute).days == 3
+
+
+def test_instance_refuses_its_own_methods_and_nested_assignments(db, name):
+    book = db.get(Book, name)
+    with refused():
+        book.loan.extend(6)
+    with refused():
+        book.past["ada"][0].days += 1
+
+
+@pytest.mark.parametrize("value", [Loan(3), Fine(3), Hold(days=3)], ids=repr)
+def test_read_only_instance_equals_a_plain_one_and_is_sent_as_one(db, name, value):
+    book = db.get(Book, name)
+    book.put("first", value)
+    book.put("second", book.first)
+    assert book.first == book.second == value
+    assert concoord.encode(book.first) == concoord.encode(value)
+    assert type(concoord.fields(book)["second"]) is type(value)
+
+
+def test_copy_of_a_read_only_instance_can_be_changed_and_passed_back(db, name):
+    book = db.get(Book, name)
+    for changed in (
+        *(copy.copy(book.loan), copy.deepcopy(book.loan), dataclasses.replace(book.loan)),
+        *(attrs.evolve(book.fine), book.hold.model_copy(), book.past.copy()["ada"][0]),
+    ):
+        changed.days = 9
+        book.put("changed", changed)
+        assert book.changed == changed
+
+
+def test_result_of_a_method_stays_plain(db, name):
+    for loan in db.get(Book, name).current(), db.get(Reader).look(name):
+        loan.days = 9
+        assert type(loan) is Loan
+
+
+def test_stored_copy_is_indexed_and_is_plain_for_later_calls(db, name):
+    days = uuid.UUID(name).int >> 80
+    db.get(Book, name).put("loan", Loan(days))
+    reader = db.get(Reader, name)
+    reader.keep(name)
+    assert db.one(Reader.by_days, days) == reader
+    assert reader.change_kept()
+    assert (reader.loan, list(reader.ratings)) == (Loan(days + 1, ["renewed"]), [1, 1])
+    assert db.get(Book, name).loan == Loan(days)
+
+
+def test_awaited_attribute_refuses_assignments(address, name):
+    async def use():
+        with aio.open(address) as db, refused():
+            (await db.get(Book, name).loan).days = 9
+
+    asyncio.run(use())
+
+
+@pytest.mark.heavy
+def test_logged_assignment_of_version_5_still_succeeds():
+    with WorkerProcess("borrowing.Reader", "borrowing.Book", version=5) as worker:
+        assert worker.call("assign", "emma", "loan") is None
+        worker.version = 6
+        assert isinstance(worker.call("assign", "emma", "loan"), Raised)
