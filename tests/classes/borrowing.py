@@ -72,3 +72,47 @@ class Reader:
     @concoord.readonly
     def look(self, book):
         return concoord.get(Book, book).loan
+
+    def use_tags(self, name, action):
+        ACTIONS[action](concoord.get(Tags, name))
+
+    def use_shelf(self, name, action):
+        ACTIONS[action](concoord.get(Shelf, name))
+
+    def add_tag(self, name):
+        concoord.get(Tags, name)["tea"] += ["ada"]
+
+
+@concoord.atomic
+class Tags(dict):
+    @concoord.readonly
+    def names(self, key):
+        return self[key]
+
+
+@concoord.atomic
+class Shelf(collections.UserDict):
+    """Its methods are written in Python, and a loop yields its values."""
+
+    def __iter__(self):
+        return iter(self.data.values())
+
+    def values(self):
+        return list(self.data.values())
+
+
+def extend_variable(tags):
+    names = tags["tea"]
+    names += ["ada"]
+
+
+ACTIONS = {
+    "[]": lambda it: it["tea"].append("ada"),
+    "get": lambda it: it.get("tea").append("ada"),
+    "setdefault": lambda it: it.setdefault("tea", []).append("ada"),
+    "values": lambda it: next(iter(it.values())).append("ada"),
+    "items": lambda it: next(iter(it.items()))[1].append("ada"),
+    "variable": extend_variable,
+    "loop": lambda it: next(iter(it)).append("ada"),
+}
+"""In plain Python, each of these changes the item `tea` of a mapping."""

@@ -9,12 +9,14 @@ import uuid
 
 import attrs
 import borrowing
+import numpy as np
 import pytest
-from borrowing import Book, Fine, Hold, Loan, Reader
+from borrowing import ACTIONS, Book, Fine, Hold, Loan, Reader, Shelf, Tags
 from support.frames import Raised, WorkerProcess
 
 import concoord
 from concoord import aio
+from concoord.proxy import Map
 from concoord.testing import Cluster, LocalObjects
 
 
@@ -120,3 +122,83 @@ def test_logged_assignment_of_version_5_still_succeeds():
         assert worker.call("assign", "emma", "loan") is None
         worker.version = 6
         assert isinstance(worker.call("assign", "emma", "loan"), Raised)
+
+
+@pytest.mark.parametrize("action", ["[]", "get", "setdefault", "values", "items", "variable"])
+def test_item_of_a_dict_refuses_changes(db, name, action):
+    tags = db.get(Tags, name)
+    tags["tea"] = []
+    with refused():
+        ACTIONS[action](tags)
+    with refused():
+        db.get(Reader).use_tags(name, action)
+    assert tags["tea"] == []
+
+
+@pytest.mark.parametrize("action", ["[]", "get", "setdefault", "loop"])
+def test_item_of_a_container_in_python_refuses_changes(db, name, action):
+    shelf = db.get(Shelf, name)
+    shelf["tea"] = []
+    with refused():
+        ACTIONS[action](shelf)
+    with refused():
+        db.get(Reader).use_shelf(name, action)
+    assert shelf["tea"] == []
+
+
+def test_augmented_assignment_changes_an_item(db, name):
+    tags = db.get(Tags, name)
+    tags.update(tea=[], sizes={1}, weights=np.zeros(2), nested={"tea": []})
+    # Python specializes an instruction that has run often.
+    for _ in range(20):
+        tags["tea"] += ["bob"]
+    db.get(Reader).add_tag(name)
+    tags["sizes"] |= {2}
+    tags["weights"] += 1
+    with refused():
+        tags["nested"]["tea"] += ["ada"]
+    assert tags["tea"] == ["bob"] * 20 + ["ada"]
+    assert (tags["sizes"], list(tags["weights"]), tags["nested"]) == ({1, 2}, [1, 1], {"tea": []})
+
+
+def test_own_method_pop_and_copy_return_plain_values(db, name):
+    tags = db.get(Tags, name)
+    shelf = db.get(Shelf, name)
+    tags["tea"] = shelf["tea"] = []
+    plain = tags.names("tea"), shelf.values()[0], tags.copy()["tea"], tags["tea"].copy()
+    assert [type(it) for it in (*plain, tags.pop("tea"))] == [list] * 5
+
+
+def test_item_in_the_results_of_a_transaction_refuses_changes(db, name):
+    with db.transaction() as block:
+        db.get(Tags, name).setdefault("tea", [])
+    with refused():
+        block.results[0].append("ada")
+
+
+def test_items_of_a_map_and_of_other_kinds_of_proxies_refuse_changes(address, name):
+    async def use():
+        with aio.open(address) as db:
+            older = aio.proxy_for(Shelf)(session=db, name=name)
+            for mapping in db.get(aio.Map, name), db.get(Shelf, name), older:
+                for item in await mapping["tea"], await mapping.setdefault("tea", []):
+                    with refused():
+                        item.append("ada")
+
+    with concoord.open(address) as db:
+        for mapping in db.get(Map, name), concoord.proxy_for(Shelf)(session=db, name=name):
+            for action in "setdefault", "[]", "get":
+                with refused():
+                    ACTIONS[action](mapping)
+        for action in "values", "items":
+            with refused():
+                ACTIONS[action](db.get(Map, name))
+    asyncio.run(use())
+
+
+@pytest.mark.heavy
+def test_logged_change_of_an_item_of_version_5_still_succeeds():
+    with WorkerProcess("borrowing.Reader", "borrowing.Tags", version=5) as worker:
+        assert worker.call("use_tags", "", "setdefault") is None
+        worker.version = 6
+        assert isinstance(worker.call("use_tags", "", "setdefault"), Raised)

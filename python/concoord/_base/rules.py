@@ -146,6 +146,8 @@ class Rules:
     """An upgrade refuses an incomplete rename of an attribute, and another type of container."""
     freezes_instances: bool = _since(6)
     """The instances in the copy of an attribute refuse assignments."""
+    freezes_items: bool = _since(6)
+    """The items of another object refuse changes, as its attributes do."""
 
 
 def _of(version: int) -> Rules:

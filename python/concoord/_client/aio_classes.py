@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol, overload
 from concoord._base.interface import interface_of
 from concoord._client import class_identity
 from concoord._client.aio import Proxy
+from concoord._client.item_methods import with_frozen_lookups
 from concoord._client.proxy import check_class, class_from, functions_of
 
 if TYPE_CHECKING:
@@ -62,7 +63,7 @@ def proxy_for(cls: type) -> Any:
 @functools.lru_cache(maxsize=1024)
 def _proxy_class(cls: type, _functions: object) -> Any:
     class_identity.defining_name(cls)
-    proxy = awaited_class(interface_of(cls), Proxy)
+    proxy = with_frozen_lookups(awaited_class(interface_of(cls), Proxy), cls)
     proxy._concoord_class = cls  # noqa: SLF001 - private to users, not to this package
     return proxy
 

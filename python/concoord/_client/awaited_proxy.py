@@ -202,7 +202,7 @@ def call(
 
 def _call(proxy: AwaitedProxy[Any], method: str, /, *args: Any, **kwargs: Any) -> Any:
     sent = proxy._concoord_send(method, args, kwargs)  # noqa: SLF001 - the class is in this module
-    return _converted(sent, functools.partial(forwarding.received, proxy))
+    return _converted(sent, forwarding.receiver(proxy, method))
 
 
 def _read(proxy: AwaitedProxy[Any], name: str, method: str) -> Any:

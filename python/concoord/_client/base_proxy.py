@@ -12,6 +12,7 @@ from concoord._base.argument_types import check_type
 from concoord._base.duration import Duration
 from concoord._base.interface import CREATE, INIT, is_declared_explicit, signature_of
 from concoord._client import class_identity
+from concoord._client.item_methods import with_frozen_result
 from concoord._client.ownership import Ownership, closed_client
 from concoord._client.session import Session, connection_arguments, lending_client
 from concoord._client.subscriptable import Subscriptable
@@ -33,6 +34,12 @@ class BaseProxy(Subscriptable):
     _class: ClassVar[str] = ""
     _concoord_class: ClassVar[type | None] = None
     """The hosted class, if this program has it."""
+
+    def __init_subclass__(cls, **arguments: Any) -> None:
+        """Make `[]` return a read-only copy, since the object would never see a change of it."""
+        super().__init_subclass__(**arguments)
+        if "__getitem__" in vars(cls):
+            setattr(cls, "__getitem__", with_frozen_result(vars(cls)["__getitem__"]))  # noqa: B010 - hidden from type checkers
 
     async def _awaited_result(self, sent: Any) -> Any:
         """Return the result of a call, given what `_call` or `_call_through` has returned."""

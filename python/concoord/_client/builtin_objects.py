@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 from concoord._base.duration import Duration, optional_seconds
 from concoord._base.interface import INIT, parse_interface
+from concoord._client.item_methods import with_frozen_lookups
 from concoord._client.lock_proxy import Holder, native
 from concoord._client.pages import with_pages
 from concoord._client.proxy import Proxy, class_from
@@ -108,7 +109,7 @@ def proxy_class(name: str) -> Any:
     cls = _class(interface_by_name(name), base_class(roles, Proxy, Holder), "proxy")
     for method in *roles.release_methods, *roles.releasing:
         setattr(cls, method, native(getattr(cls, method)))
-    return cls
+    return with_frozen_lookups(cls)
 
 
 def interface_by_name(name: str) -> Interface:

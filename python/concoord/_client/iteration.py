@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from concoord._base.block import refuse_in_transaction
 from concoord._base.facets import MISSING, Facet, Reach, declared, reach_of
 from concoord._base.program_warnings import show
+from concoord._values.frozen import frozen
 from concoord.exception import AccessDeniedError, NoSuchMethodError, ResultTooLargeError
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ def iterate(proxy: Any) -> Iterator[Any]:
     if cls is not None and issubclass(cls, collections.abc.Sequence):
         return _by_index(proxy)
     try:
-        return iter(_own_items(proxy, cls))
+        return map(frozen, _own_items(proxy, cls))
     except (AccessDeniedError, NoSuchMethodError, ResultTooLargeError):
         if cls is not None and issubclass(cls, collections.abc.Mapping):
             raise

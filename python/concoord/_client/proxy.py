@@ -19,6 +19,7 @@ from concoord._client import class_identity, iteration, tracing
 from concoord._client.base_proxy import BaseProxy, check_token
 from concoord._client.batch import Batch, catch_up
 from concoord._client.blocking import finish
+from concoord._client.item_methods import with_frozen_lookups
 from concoord._client.object_names import ObjectNames
 from concoord._client.object_proxy import BaseObjectProxy, ObjectProxy
 from concoord._client.session import Session, connection_arguments
@@ -406,7 +407,7 @@ def proxy_for(cls: type[T]) -> ProxyType[T]:
 @functools.lru_cache(maxsize=1024)
 def _proxy_class(cls: type, module: str, _functions: object) -> Any:
     class_identity.defining_name(cls)
-    proxy = class_from(interface_of(cls), Proxy, module)
+    proxy = with_frozen_lookups(class_from(interface_of(cls), Proxy, module), cls)
     proxy._concoord_class = cls  # noqa: SLF001 - private to users, not to this package
     return proxy
 

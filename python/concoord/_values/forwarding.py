@@ -13,6 +13,7 @@ or also change the object. A greater reach needs more rights.
 from __future__ import annotations
 
 import functools
+import sys
 import uuid
 from typing import TYPE_CHECKING, Any, NoReturn, SupportsIndex
 
@@ -32,7 +33,7 @@ from concoord._base.facets import (
     reach_of,
 )
 from concoord._base.old_names import keep_old_name
-from concoord._values import arrays, own_copies
+from concoord._values import arrays, items, own_copies
 from concoord._values.frozen import frozen, frozen_callable
 from concoord._values.marks import Mark
 
@@ -127,6 +128,18 @@ def received(proxy: Any, result: Any) -> Any:
     return proxy if result is Mark.ITSELF or own_copies.take(result) else result
 
 
+def receiver(proxy: Forwarding, method: str) -> Callable[[Any], Any]:
+    """Return the function that turns the result of a call into what the caller gets."""
+    if method in items.CALLS and items.returns_items(proxy._concoord_class, method):  # noqa: SLF001 - of this module
+        return functools.partial(_received_items, proxy, method)
+    return functools.partial(received, proxy)
+
+
+def _received_items(proxy: Any, method: str, result: Any) -> Any:
+    result = received(proxy, result)
+    return result if result is proxy else items.frozen_items(method, result)
+
+
 def received_attribute(proxy: Any, name: str, call_of: Callable[..., Any], value: Any) -> Any:
     """Return what the caller gets for the received value of an attribute, usually a frozen copy.
 
@@ -151,7 +164,16 @@ def converted(result: Any, convert: Callable[[Any], Any]) -> Any:
 def call(proxy: Forwarding, method: str, /, *args: Any, **kwargs: Any) -> Any:
     """Call a method of the proxy's object."""
     result = proxy._concoord_send(method, args, kwargs)  # noqa: SLF001 - of this module
-    return converted(result, functools.partial(received, proxy))
+    return converted(result, receiver(proxy, method))
+
+
+def item(proxy: Forwarding, key: Any, /) -> Any:
+    """Return a copy of an item. Proxies use this function as `__getitem__`."""
+    method = method_for(proxy._concoord_class, "__getitem__")  # noqa: SLF001 - of this module
+    result = proxy._concoord_send(method, (key,), {})  # noqa: SLF001 - of this module
+    if items.is_assigned_back(sys._getframe(1)):  # noqa: SLF001 - documented
+        return received(proxy, result)
+    return converted(result, receiver(proxy, method))
 
 
 def attribute(proxy: Forwarding, name: str) -> Any:
@@ -200,6 +222,8 @@ def _call_at_once(proxy: Forwarding, name: str) -> Any:
 
 def operator(name: str) -> Callable[..., Any]:
     """Return the special method of a proxy class that forwards an operator."""
+    if name == "__getitem__":
+        return item
 
     def forward(proxy: Forwarding, /, *args: Any, **kwargs: Any) -> Any:
         cls = proxy._concoord_class  # noqa: SLF001 - of this module

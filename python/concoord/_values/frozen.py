@@ -1,4 +1,4 @@
-"""Makes the copy of an attribute refuse changes, because its object would never see them.
+"""Makes the copy of an attribute or item refuse changes, which its object would never see.
 
 A proxy returns a copy of each attribute, so `cart.items.append(1)` would change only that copy. To
 *freeze* a copy is to replace its lists, dicts, sets and containers of `collections` by subclasses
@@ -38,9 +38,8 @@ from concoord._values.warning_signs import signs
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-ADVICE = (
-    "this is a copy of an attribute, so the change would be lost: call a method of the object "
-    "that makes it, or change a .copy()"
+_LOST = (
+    "so the change would be lost: call a method of the object that makes it, or change a .copy()"
 )
 
 _CHANGES = (
@@ -199,6 +198,9 @@ def _frozen(value: Any, seen: _Seen) -> Any:
         result = _empty_like(value, _FROZEN[cls])
         seen[id(value)] = value, result
         _note(result)
+        if cls in (list, dict) and _has_only_scalars(value):
+            (dict.update if cls is dict else list.extend)(result, value)
+            return result
         if cls is set or issubclass(cls, dict):
             _freeze_instances_in(value, seen)
         if cls is set:
@@ -221,6 +223,11 @@ def _frozen(value: Any, seen: _Seen) -> Any:
         value.setflags(write=False)
         _note_thaw(functools.partial(value.setflags, write=True))
     return value
+
+
+def _has_only_scalars(container: list[Any] | dict[Any, Any]) -> bool:
+    parts = (*container, *container.values()) if isinstance(container, dict) else container
+    return _SCALARS.issuperset(map(type, parts))
 
 
 def _freeze_instances_in(values: Iterable[Any], seen: _Seen) -> None:
@@ -372,7 +379,8 @@ def _is_thawed(container: Any) -> bool:
 def _refusing(change: Any) -> Any:
     def refuse(self: Any, /, *args: Any, **kwargs: Any) -> Any:
         if not _is_thawed(self):
-            raise TypeError(ADVICE)
+            what = "an attribute or item" if rules.current.freezes_items else "an attribute"
+            raise TypeError(f"this is a copy of {what}, {_LOST}")
         return change(self, *args, **kwargs)
 
     return refuse

@@ -28,6 +28,7 @@ from concoord._client.awaited_proxy import AwaitedProxy, call
 from concoord._client.builtin_objects import base_class, interface_by_name, roles_by_name
 from concoord._client.class_modules import ready_made_proxy
 from concoord._client.example_proxies import EXAMPLES, with_awaited_operators
+from concoord._client.item_methods import with_frozen_lookups
 from concoord._client.opening import open_for_asyncio
 from concoord._client.pages import with_pages
 from concoord._client.session import AsyncSession as Session
@@ -48,5 +49,6 @@ def __getattr__(name: str) -> Any:
     interface = interface_by_name(name)
     holder = ConditionHolder if name == "Condition" else Holder
     base = base_class(roles_by_name(name), Proxy, holder)
-    globals()[name] = proxy = with_pages(awaited_class(interface, base), is_awaited=True)
+    paged = with_pages(awaited_class(interface, base), is_awaited=True)
+    globals()[name] = proxy = with_frozen_lookups(paged)
     return proxy

@@ -15,7 +15,7 @@ from concoord._client import object_fields
 from concoord._host.runtime import atomic_classes, copies, determinism, scope
 from concoord._host.runtime.callers import Caller
 from concoord._host.runtime.timers import add_timer, check_timer
-from concoord._values import caller_warnings, forwarding, frozen
+from concoord._values import caller_warnings, forwarding, frozen, items
 from concoord._values.forwarding import NOT_GIVEN
 from concoord._values.in_process import InProcess
 from concoord._values.iterators import as_argument, is_iterator
@@ -504,6 +504,8 @@ def _with_operators(cls: type) -> type[Reference]:
             members[name] = _loop(name) if name in _LOOPS else forwarding.operator(name)
         elif declared(cls, name) is None:
             members[name] = None
+    if has_operator(cls, "__getitem__"):
+        members["__getitem__"] = forwarding.item
     # `__getattr__` would find these, too, but examine the class for each call.
     for name in sorted({it for base in cls.__mro__ for it in vars(base) if it[:1] != "_"}):
         if kind_of(cls, name) is Kind.ORDINARY:
@@ -516,7 +518,7 @@ def _method(name: str) -> property:
 
 
 def _call_method(reference: Reference, method: str, /, *args: Any, **kwargs: Any) -> Any:
-    if kwargs or not _NO_ITERATORS.issuperset(map(type, args)):
+    if kwargs or method in items.CALLS or not _NO_ITERATORS.issuperset(map(type, args)):
         return forwarding.call(reference, method, *args, **kwargs)
     cls, name = reference._concoord_class, reference._concoord_name  # noqa: SLF001 - private only to hide it from users
     running = scope.running or running_for("concoord.get")
