@@ -79,6 +79,12 @@ class Reader:
     def use_shelf(self, name, action):
         ACTIONS[action](concoord.get(Shelf, name))
 
+    def try_out(self, book):
+        copy.deepcopy(concoord.get(Book, book)).put("loan", None)
+
+    def copy_list_of(self, book):
+        return copy.deepcopy([concoord.get(Book, book)]) == [concoord.get(Book, book)]
+
     def add_tag(self, name):
         concoord.get(Tags, name)["tea"] += ["ada"]
 

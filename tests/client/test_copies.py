@@ -202,3 +202,31 @@ def test_logged_change_of_an_item_of_version_5_still_succeeds():
         assert worker.call("use_tags", "", "setdefault") is None
         worker.version = 6
         assert isinstance(worker.call("use_tags", "", "setdefault"), Raised)
+
+
+def test_proxy_refuses_to_be_copied(db, name):
+    book = db.get(Book, name)
+    for attempt in (
+        lambda: copy.copy(book),
+        lambda: copy.deepcopy(book),
+        lambda: copy.deepcopy({"book": book}),
+        lambda: db.get(Reader).try_out(name),
+    ):
+        with pytest.raises(TypeError, match=r"concoord\.fields"):
+            attempt()
+    assert book.loan == Loan(3)
+    assert db.get(Reader).copy_list_of(name)
+
+
+def test_other_kinds_of_proxies_refuse_a_deep_copy(address):
+    with concoord.open(address) as db, aio.open(address) as awaited:
+        older = concoord.proxy_for(Book)(session=db)
+        for proxy in older, db.get(Map), awaited.get(Book), awaited.get(aio.Map):
+            with pytest.raises(TypeError, match="would change the same object"):
+                copy.deepcopy(proxy)
+
+
+@pytest.mark.heavy
+def test_logged_copy_of_a_proxy_of_version_5_still_succeeds():
+    with WorkerProcess("borrowing.Reader", "borrowing.Book", version=5) as worker:
+        assert worker.call("try_out", "emma") is None

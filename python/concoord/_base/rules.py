@@ -148,6 +148,8 @@ class Rules:
     """The instances in the copy of an attribute refuse assignments."""
     freezes_items: bool = _since(6)
     """The items of another object refuse changes, as its attributes do."""
+    refuses_copies_of_proxies: bool = _since(6)
+    """`copy.copy` and `copy.deepcopy` refuse a result of `concoord.get`."""
 
 
 def _of(version: int) -> Rules:

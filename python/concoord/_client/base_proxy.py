@@ -6,7 +6,7 @@ never suspends, so `finish` runs it without an event loop.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, ClassVar, SupportsIndex
+from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, SupportsIndex
 
 from concoord._base.argument_types import check_type
 from concoord._base.duration import Duration
@@ -16,6 +16,7 @@ from concoord._client.item_methods import with_frozen_result
 from concoord._client.ownership import Ownership, closed_client
 from concoord._client.session import Session, connection_arguments, lending_client
 from concoord._client.subscriptable import Subscriptable
+from concoord._values.forwarding import refuse_copy
 from concoord.exception import NoSuchMethodError
 
 if TYPE_CHECKING:
@@ -132,6 +133,10 @@ class BaseProxy(Subscriptable):
         """Return the class, the name of the object and the replicas."""
         name = f" {self._client.name!r}" if self._client.name else ""
         return f"<{type(self).__name__}{name} at {self._client.bootstrap}>"
+
+    def __deepcopy__(self, _memo: object) -> NoReturn:
+        """Raise `TypeError`, since the copy would not have a state of its own."""
+        refuse_copy(self)
 
 
 def check_token(token: object) -> None:

@@ -85,9 +85,7 @@ class BaseObjectProxy(Forwarding):
         """Return the names of the class and the object, without a call."""
         return f"<{self._concoord_class.__qualname__} {self._client.name!r}>"
 
-    def __copy__(self) -> Self:
-        """Return the proxy itself. It holds none of the object's state, so it needs no copy."""
-        return self
+    __copy__ = __deepcopy__ = forwarding.refuse_copy
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle the proxy without its connection. The unpickled proxy opens its own."""

@@ -698,3 +698,4 @@ class _Proxy(InProcess):
         return True
 
     __delattr__ = forwarding.refuse_assignment
+    __copy__ = __deepcopy__ = forwarding.refuse_copy

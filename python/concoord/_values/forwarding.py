@@ -198,6 +198,14 @@ def refuse_assignment(proxy: Forwarding, name: str, _: object = None) -> NoRetur
     raise AttributeError(f"can't set {target}: call a method of it that does so")
 
 
+def refuse_copy(proxy: object, _memo: object = None) -> NoReturn:
+    """Raise `TypeError`. Proxies use this function as `__copy__` and `__deepcopy__`."""
+    raise TypeError(
+        f"can't copy {proxy!r}: the copy of a proxy would change the same object. Copy its state "
+        "with concoord.fields(proxy), or keep the name of the object in place of the proxy"
+    )
+
+
 def truth(proxy: Forwarding) -> bool:
     """Return `bool` of the object."""
     cls = proxy._concoord_class  # noqa: SLF001 - of this module
