@@ -1,6 +1,6 @@
 """Hosted classes whose attributes and items have instances and containers."""
 
-import collections
+import collections.abc
 import copy
 import dataclasses
 
@@ -85,6 +85,34 @@ class Reader:
     def copy_list_of(self, book):
         return copy.deepcopy([concoord.get(Book, book)]) == [concoord.get(Book, book)]
 
+    def use_list(self, name):
+        return use_list(concoord.get(WishList, name))
+
+    def describe_list(self):
+        wishes = concoord.get(WishList)
+        was_true = bool(wishes)
+        wishes.add("Emma").add("Ulysses")
+        return was_true, str(wishes), wishes.titles
+
+    def raise_limit(self, name):
+        concoord.get(WishList, name).limit += 5
+
+    @concoord.readonly
+    def loop_over_list(self, name):
+        return list(concoord.get(WishList, name))
+
+    @concoord.readonly
+    def loop_over_pages(self):
+        return list(concoord.get(Pages)), list(reversed(concoord.get(Pages)))
+
+    def keep_list(self, name):
+        self.wishes = concoord.get(WishList, name)
+        return self.wishes
+
+    def use_kept_list(self, reader, name):
+        returned = concoord.get(Reader, reader).keep_list(name)
+        return returned == concoord.get(Reader, reader).wishes == concoord.get(WishList, name)
+
     def add_tag(self, name):
         concoord.get(Tags, name)["tea"] += ["ada"]
 
@@ -105,6 +133,55 @@ class Shelf(collections.UserDict):
 
     def values(self):
         return list(self.data.values())
+
+
+@concoord.atomic
+@dataclasses.dataclass
+class WishList:
+    titles: list = dataclasses.field(default_factory=list)
+    limit: int = 10
+
+    def add(self, title):
+        self.titles.append(title)
+        return self
+
+    def __call__(self, title):
+        return title in self.titles
+
+    def __iter__(self):
+        return reversed(self.titles)
+
+    def __next__(self):
+        return self.titles.pop()
+
+    @concoord.readonly
+    def __getitem__(self, index):
+        return self.titles[index]
+
+    @concoord.readonly
+    def __len__(self):
+        return len(self.titles)
+
+    def __str__(self):
+        return " and ".join(self.titles)
+
+
+class Pages(collections.abc.Sequence):
+    @concoord.readonly
+    def __getitem__(self, index):
+        return "ab"[index]
+
+    @concoord.readonly
+    def __len__(self):
+        return 2
+
+
+def use_list(wishes):
+    """Use an empty `WishList`, or any kind of proxy of one."""
+    was_true = bool(wishes)
+    is_chained = wishes.add("Emma").add("Ulysses") is wishes
+    seen = bool(wishes), str(wishes), f"{wishes}", list(wishes), wishes("Emma")
+    return was_true, is_chained, seen, next(wishes), wishes.titles
 
 
 def extend_variable(tags):

@@ -11,7 +11,7 @@ import attrs
 import borrowing
 import numpy as np
 import pytest
-from borrowing import ACTIONS, Book, Fine, Hold, Loan, Reader, Shelf, Tags
+from borrowing import ACTIONS, Book, Fine, Hold, Loan, Reader, Shelf, Tags, WishList, use_list
 from support.frames import Raised, WorkerProcess
 
 import concoord
@@ -22,7 +22,7 @@ from concoord.testing import Cluster, LocalObjects
 
 @pytest.fixture(scope="module")
 def address():
-    with Cluster(3, borrowing) as cluster:
+    with Cluster(3, [borrowing, WishList]) as cluster:
         yield cluster.address
 
 
@@ -32,9 +32,10 @@ def address():
 )
 def db(request, tmp_path_factory):
     if request.param == "local":
-        yield LocalObjects(borrowing)
+        yield LocalObjects(borrowing, WishList)
     elif request.param == "folder":
-        with concoord.open(tmp_path_factory.mktemp("copies") / "data", borrowing) as session:
+        folder = tmp_path_factory.mktemp("copies") / "data"
+        with concoord.open(folder, borrowing, WishList) as session:
             yield session
     else:
         with concoord.open(request.getfixturevalue("address")) as session:
@@ -230,3 +231,31 @@ def test_other_kinds_of_proxies_refuse_a_deep_copy(address):
 def test_logged_copy_of_a_proxy_of_version_5_still_succeeds():
     with WorkerProcess("borrowing.Reader", "borrowing.Book", version=5) as worker:
         assert worker.call("try_out", "emma") is None
+
+
+def test_proxy_behaves_like_its_object_in_a_program_and_in_a_method(db, name):
+    expected = use_list(WishList())
+    assert use_list(db.get(WishList, name)) == expected
+    assert db.get(Reader).use_list(f"{name} in a method") == expected
+
+
+def test_assignment_in_a_method_gets_the_advice_of_a_program(db, name):
+    with pytest.raises(AttributeError, match="can't set 'limit' of WishList: call a method"):
+        db.get(Reader).raise_limit(name)
+
+
+def test_loop_in_a_read_only_method_has_the_order_of_the_object_or_raises(db, name):
+    with pytest.raises(RuntimeError, match="__iter__, which is not read-only"):
+        db.get(Reader).loop_over_list(name)
+    assert db.get(Reader).loop_over_pages() == (["a", "b"], ["b", "a"])
+
+
+def test_proxy_of_a_callable_iterator_is_passed_between_objects_as_a_proxy(db, name):
+    assert db.get(Reader).use_kept_list(name, name)
+
+
+@pytest.mark.heavy
+def test_logged_calls_of_version_5_keep_their_proxies():
+    with WorkerProcess("borrowing.Reader", "borrowing.WishList", version=5) as worker:
+        assert worker.call("describe_list") == (True, "<WishList ''>", ["Emma"])
+        assert "'Reference' object" in str(worker.call("raise_limit", ""))

@@ -19,7 +19,6 @@ from market import Cart, Clerk, Dynamic, Lookup, Plain, Shelf, Stock
 import concoord
 from concoord import aio
 from concoord.exception import (
-    ConcoordWarning,
     FenceError,
     ResultTooLargeError,
     TooLargeError,
@@ -68,8 +67,7 @@ def test_all_public_names_belong_to_the_object(db, name):
 
 def test_operators_are_those_of_the_class(db, name):
     cart = same = db.get(Cart, name)
-    is_local = isinstance(db, LocalObjects)
-    assert bool(cart) is is_local
+    assert not cart
     cart += ["tea", "jam"]
     cart[0] = "milk"
     assert cart is same
@@ -80,7 +78,7 @@ def test_operators_are_those_of_the_class(db, name):
         ["milk", "jam"] * 2,
     )
     assert "jam" in cart
-    assert str(cart) == f"{cart}" == (repr(cart) if is_local else "milk and jam")
+    assert str(cart) == f"{cart}" == "milk and jam"
     with pytest.raises(TypeError, match="unsupported operand"):
         cart - 1
     plain = db.get(Plain, "p")
@@ -199,15 +197,15 @@ def test_transaction_takes_operators(db, name):
 def test_methods_use_other_objects_in_the_same_way(db):
     name = uuid.uuid4().int
     clerk = db.get(Clerk)
-    assert clerk.use(name) == (1, ["milk"], ["milk"], ["milk", "jam"], True, f"<Cart '{name}'>")
+    assert clerk.use(name) == (1, ["milk"], ["milk"], ["milk", "jam"], True, "milk")
     assert "would be lost" in clerk.attempt("change")
     with pytest.raises(RuntimeError, match=r"Cart\.ticket, which is not read-only"):
         clerk.ticket(name)
 
 
-def test_read_only_method_still_iterates_by_read_only_indexes(db):
-    with pytest.warns(ConcoordWarning, match="indexes of Shelf"):
-        assert db.get(Clerk).books() == (["a", "b"], ["b", "a"])
+def test_read_only_method_refuses_a_loop_that_may_write(db):
+    with pytest.raises(RuntimeError, match=r"Shelf\.__iter__, which is not read-only"):
+        db.get(Clerk).books()
 
 
 def test_stored_copy_of_an_attribute_survives_an_undo(db, name):

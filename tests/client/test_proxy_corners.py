@@ -13,7 +13,7 @@ import uuid
 import numpy as np
 import pytest
 from corners import Basket, Defaults, Desk, Ordered, Row, Sized, Tally, Tray, Vault, Visitor
-from support.frames import WorkerProcess
+from support.frames import Raised, WorkerProcess
 
 import concoord
 from concoord import aio
@@ -57,11 +57,12 @@ def test_loop_with_a_token_without_attributes_uses_indexes_except_for_a_mapping(
             iter(concoord.proxy_for(Defaults)(session=db))
 
 
-def test_loop_in_a_read_only_method_uses_indexes_except_for_a_mapping(db):
-    with pytest.warns(ConcoordWarning, match="indexes of Row"):
-        assert db.get(Visitor).loops() == (["a", "b"], ["b", "a"])
-    with pytest.raises(RuntimeError, match="not read-only"):
-        db.get(Visitor).loop_over_mapping()
+def test_loop_in_a_read_only_method_uses_indexes_up_to_version_5_except_for_a_mapping():
+    with WorkerProcess("corners.Visitor", "corners.Row", "corners.Defaults", version=5) as worker:
+        assert worker.call("loops") == (["a", "b"], ["b", "a"])
+        assert isinstance(worker.call("loop_over_mapping"), Raised)
+        worker.version = 6
+        assert isinstance(worker.call("loops"), Raised)
 
 
 def test_reference_has_the_operators_of_its_class_from_version_4_on():
@@ -135,7 +136,8 @@ def test_only_the_dataclass_itself_becomes_the_proxy(address, db, name):
     assert basket.add_whole("a") is basket
     asyncio.run(add())
     assert basket.copy() == Basket(["a", "b"])
-    assert LocalObjects(Basket).get(Basket).add("a") == Basket(["a"])
+    local = LocalObjects(Basket).get(Basket)
+    assert local.add("a") is local
 
 
 def test_copy_of_the_object_has_no_further_attribute():

@@ -150,6 +150,10 @@ class Rules:
     """The items of another object refuse changes, as its attributes do."""
     refuses_copies_of_proxies: bool = _since(6)
     """`copy.copy` and `copy.deepcopy` refuse a result of `concoord.get`."""
+    forwards_all_operators: bool = _since(6)
+    """A result of `concoord.get` has `bool`, `str` and loops as the proxy of a program has them."""
+    chains_inner_calls: bool = _since(6)
+    """If a method returns `self` to another object, that object gets its proxy and no copy."""
 
 
 def _of(version: int) -> Rules:

@@ -47,7 +47,9 @@ from concoord._values.forwarding import NOT_GIVEN
 from concoord._values.in_process import InProcess
 from concoord._values.iterators import as_argument
 from concoord._values.kinds import adapter_of, check_argument
+from concoord._values.marks import Mark
 from concoord._values.module_classes import classes_in
+from concoord._values.own_copies import OwnCopy
 from concoord.exception import (
     BlockingReturn,
     ConflictError,
@@ -132,7 +134,7 @@ class LocalStep:
 
     def returned(self, value: Any) -> None:
         """End the running call with a result."""
-        self.results.append(copy(value))
+        self.results.append(Mark.ITSELF if type(value) is OwnCopy else copy(value))
 
     def raised(self, error: BaseException) -> None:
         """End the running call with an exception."""
@@ -694,8 +696,7 @@ class _Proxy(InProcess):
     def __repr__(self) -> str:
         return f"<{self._concoord_class.__qualname__} {self._key.name!r}>"
 
-    def __bool__(self) -> bool:
-        return True
-
+    __bool__ = forwarding.truth
+    __str__ = forwarding.text
     __delattr__ = forwarding.refuse_assignment
     __copy__ = __deepcopy__ = forwarding.refuse_copy

@@ -258,15 +258,19 @@ def operators_of(cls: type) -> list[str]:
     return [name for name in sorted(OPERATORS - _SPECIAL) if has_operator(cls, name)]
 
 
-@functools.lru_cache(maxsize=1024)
-def with_operators(base: type, cls: type) -> Any:
-    """Return a subclass of a proxy class that has exactly the operators of `cls`."""
+def special_methods(cls: type) -> dict[str, Any]:
+    """Return the members with which a proxy class forwards the operators of `cls`."""
     # A class disables an operator by setting it to `None`. The proxy must do the same, or Python
     # would fall back to another operator, such as `__getitem__` for a loop.
     absent = {name: None for name in OPERATORS - _SPECIAL if getattr(cls, name, ...) is None}
-    present = {name: operator(name) for name in operators_of(cls)}
+    return absent | {name: operator(name) for name in operators_of(cls)}
+
+
+@functools.lru_cache(maxsize=1024)
+def with_operators(base: type, cls: type) -> Any:
+    """Return a subclass of a proxy class that has exactly the operators of `cls`."""
     own = {"__slots__": (), "__doc__": cls.__doc__, "_concoord_class": cls}
-    return type(base)(cls.__name__, (base,), {**absent, **present, **own})
+    return type(base)(cls.__name__, (base,), special_methods(cls) | own)
 
 
 keep_old_name(__name__)

@@ -75,8 +75,14 @@ def substitute(original: Any, value: Any) -> Substitute:
 
 
 def is_iterator(value: Any) -> bool:
-    """Return whether a value is an iterator whose items are sent in its place. A file is not."""
-    return hasattr(type(value), "__next__") and not issubclass(type(value), (io.IOBase, Items))
+    """Return whether a value is an iterator whose items are sent in its place.
+
+    A file is not, and neither is a result of `concoord.get`, which is passed on as it is.
+    """
+    cls = type(value)
+    if not hasattr(cls, "__next__") or issubclass(cls, (io.IOBase, Items)):
+        return False
+    return not hasattr(cls, "_concoord_pickled_as")
 
 
 def is_view(value: Any, owner: Any = None) -> bool:

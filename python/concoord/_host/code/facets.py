@@ -38,7 +38,7 @@ from concoord._base.inherited_mark import INTERNAL, UNRECORDED
 from concoord._base.interface import ATOMIC
 from concoord._host.code.marked_code import MarkedCode
 from concoord._host.runtime import results, stored_fields
-from concoord._host.runtime.functions import atomic, without_atomic
+from concoord._host.runtime.functions import Reference, atomic, without_atomic
 from concoord._values import instances, iterators
 from concoord._values.marks import Mark
 from concoord.exception import ResultTooLargeError
@@ -194,7 +194,8 @@ class Facets:
         value = self._attribute(instance, facet)
         if value is instance:
             return Mark.ITSELF
-        if not callable(value) or instances.can_encode(type(value)):
+        cls = type(value)
+        if not callable(value) or issubclass(cls, Reference) or instances.can_encode(cls):
             return value
         if iterators.is_view(value, instance):
             return Mark.CALLABLE, iterators.contents(value)

@@ -8,14 +8,19 @@ import gc
 from typing import TYPE_CHECKING, Any, Never, TypeVar, cast
 
 from concoord._base import rules
-from concoord._base.facets import MISSING, OPERATORS, Kind, declared, has_operator, kind_of
+from concoord._base.facets import Kind, declared, kind_of
 from concoord._base.interface import ATOMIC, ATOMIC_CLASS, is_declared_explicit
 from concoord._base.old_names import keep_old_name
 from concoord._client import object_fields
+from concoord._host.old_versions import version5_operators
+from concoord._host.old_versions.version5_operators import (  # noqa: F401 - pickles name them here
+    _Indexed,
+    _NoLengthError,
+)
 from concoord._host.runtime import atomic_classes, copies, determinism, scope
 from concoord._host.runtime.callers import Caller
 from concoord._host.runtime.timers import add_timer, check_timer
-from concoord._values import caller_warnings, forwarding, frozen, items
+from concoord._values import forwarding, frozen, items
 from concoord._values.forwarding import NOT_GIVEN
 from concoord._values.in_process import InProcess
 from concoord._values.iterators import as_argument, is_iterator
@@ -31,16 +36,6 @@ F = TypeVar("F", bound="Callable[..., Any]")
 T = TypeVar("T")
 
 SESSIONS = range(1 << 64)
-
-_FURTHER_OPERATORS = OPERATORS - {
-    "__len__", "__contains__", "__getitem__", "__bool__", "__str__", "__repr__", "__format__",
-    "__call__", "__next__", "__index__",
-}  # fmt: skip
-"""The operators that a reference gets only if its hosted class has them.
-
-`Reference` defines some of the excluded ones itself. With the last three, a reference would be
-mistaken for a function, an iterator or a number.
-"""
 
 _NO_ITERATORS = copies.IMMUTABLE | {list, tuple, dict}
 _ITSELF = Mark.ITSELF
@@ -399,17 +394,20 @@ def call_when_lost(session: int, method: str, /, *args: Any, **kwargs: Any) -> i
 
 
 class Reference(InProcess):
-    """An object that `get` has returned. From version 4 on, subclasses add further operators."""
+    """An object that `get` has returned. A subclass adds the operators of its class."""
 
     __slots__ = ("_concoord_class", "_concoord_name")
 
+    _concoord_name: str
+
     def __new__(cls, hosted: type, _name: str) -> Any:
         """Choose the class, also for a reference that is unpickled."""
-        return object.__new__(_reference_class(hosted))
+        return object.__new__(_reference_class(hosted, rules.current))
 
     def __init__(self, cls: type, name: str) -> None:
         """Refer to the object with that name."""
-        self._concoord_class, self._concoord_name = cls, name
+        object.__setattr__(self, "_concoord_class", cls)
+        object.__setattr__(self, "_concoord_name", name)
 
     def __getattr__(self, method: str) -> Any:
         """Return a method, or a copy of an attribute."""
@@ -447,22 +445,6 @@ class Reference(InProcess):
     def _concoord_remove(self) -> bool:
         return running_for("concoord.get").remove(self._concoord_class, self._concoord_name)
 
-    def __len__(self) -> int:
-        """Call the method of the object."""
-        return cast("int", _operate(self, "__len__"))
-
-    def __contains__(self, item: object) -> bool:
-        """Call the method of the object."""
-        return bool(_operate(self, "__contains__", item))
-
-    def __getitem__(self, key: object) -> Any:
-        """Call the method of the object."""
-        return _operate(self, "__getitem__", key)
-
-    def __bool__(self) -> bool:
-        """Return True, without a call of `__len__`."""
-        return True
-
     def __eq__(self, other: object) -> bool:
         """Return whether both refer to the same object."""
         return isinstance(other, Reference) and self.__reduce__() == other.__reduce__()
@@ -494,33 +476,39 @@ def follow_rules() -> None:
     """Give the references in memory the classes that they would get if they were loaded now."""
     for each in gc.get_objects():
         if type.__subclasscheck__(Reference, type(each)):
-            each.__class__ = _reference_class(each._concoord_class)  # noqa: SLF001 - the class is in this module
-
-
-def _reference_class(cls: type) -> type[Reference]:
-    return _with_operators(cls) if rules.current.has_facets else Reference
+            cls = _reference_class(each._concoord_class, rules.current)  # noqa: SLF001 - the class is in this module
+            object.__setattr__(each, "__class__", cls)
 
 
 @functools.lru_cache(maxsize=1024)
-def _with_operators(cls: type) -> type[Reference]:
+def _reference_class(cls: type, current: rules.Rules) -> type[Reference]:
     """Return a subclass of `Reference` with the operators of `cls`.
 
     It keeps the name `Reference`, because the stored lists of types contain that name.
     """
     members: dict[str, Any] = {"__slots__": (), "__module__": Reference.__module__}
     members["_concoord_pickled_as"] = Reference
-    for name in sorted(_FURTHER_OPERATORS):
-        if has_operator(cls, name) and declared(cls, name) is not MISSING:
-            members[name] = _loop(name) if name in _LOOPS else forwarding.operator(name)
-        elif declared(cls, name) is None:
-            members[name] = None
-    if has_operator(cls, "__getitem__"):
-        members["__getitem__"] = forwarding.item
+    if current.forwards_all_operators:
+        members |= _operators_of(cls)
+    else:
+        members |= version5_operators.operators_of(cls, _call)
     # `__getattr__` would find these, too, but examine the class for each call.
     for name in sorted({it for base in cls.__mro__ for it in vars(base) if it[:1] != "_"}):
-        if kind_of(cls, name) is Kind.ORDINARY:
+        if current.has_facets and kind_of(cls, name) is Kind.ORDINARY:
             members[name] = _method(name)
     return cast("type[Reference]", type(Reference.__name__, (Reference,), members))
+
+
+def _operators_of(cls: type) -> dict[str, Any]:
+    members = forwarding.special_methods(cls)
+    members["__bool__"] = forwarding.truth
+    members["__str__"] = forwarding.text
+    members["__setattr__"] = members["__delattr__"] = forwarding.refuse_assignment
+    # These inherited loops lack `@readonly`, but use only `[]` and `len`. So they can run here.
+    for name in "__iter__", "__reversed__":
+        if declared(cls, name) is vars(collections.abc.Sequence)[name]:
+            members[name] = declared(cls, name)
+    return members
 
 
 def _method(name: str) -> property:
@@ -536,69 +524,9 @@ def _call_method(reference: Reference, method: str, /, *args: Any, **kwargs: Any
     return reference if result is _ITSELF else result
 
 
-class _Indexed:
-    """Lets Python iterate over an object by its indexes, as it does before version 4."""
-
-    def __init__(self, reference: Reference) -> None:
-        self._reference = reference
-
-    def __len__(self) -> int:
-        return len(self._reference)
-
-    def __getitem__(self, index: int) -> Any:
-        return self._reference[index]
-
-
-_LOOPS: dict[str, Callable[[Any], Any]] = {"__iter__": iter, "__reversed__": reversed}
-
-
-def _loop(name: str) -> Callable[[Reference], Any]:
-    """Return `__iter__` or `__reversed__` for a reference.
-
-    If a read-only method may not call the object's own operator, the loop goes by index instead.
-    """
-
-    def loop(reference: Reference) -> Any:
-        cls = reference._concoord_class  # noqa: SLF001 - private only to hide it from users
-        is_sequence = issubclass(cls, collections.abc.Sequence)
-        if is_sequence and name == "__reversed__":
-            return reversed(_Indexed(reference))
-        try:
-            return forwarding.operator(name)(reference)
-        except RuntimeError as error:
-            is_mapping = issubclass(cls, collections.abc.Mapping)
-            is_refused = f"{name}, which is not read-only" in str(error)
-            if is_mapping or not is_refused or not has_operator(cls, "__getitem__"):
-                raise
-        if not is_sequence:
-            caller_warnings.add(
-                f"a loop uses the indexes of {cls.__name__}, and not its own order: mark its "
-                f"{name} with @concoord.readonly"
-            )
-        return _LOOPS[name](_Indexed(reference))
-
-    return loop
-
-
 def _as_argument(value: Any) -> Any:
     """Read an iterator, unless it can be pickled. Then it arrives as a copy."""
     return value if not is_iterator(value) or copies.can_copy(value) else as_argument(value)
-
-
-def _operate(reference: Reference, name: str, *args: Any) -> Any:
-    cls = reference._concoord_class  # noqa: SLF001 - private only to hide it from users
-    if rules.current.has_facets and has_operator(cls, name):
-        return forwarding.call(reference, forwarding.method_for(cls, name), *args)
-    if rules.current.has_facets and name == "__contains__" and has_operator(cls, "__iter__"):
-        return args[0] in iter(cast("Any", reference))
-    if rules.current.has_facets and name == "__len__":
-        # `list` ignores only this error when it asks for the length.
-        raise _NoLengthError(f"{cls.__name__} has no public method '__len__'")
-    return _call(reference, name, *args)
-
-
-class _NoLengthError(TypeError, AttributeError):
-    """The class has no `__len__`."""
 
 
 def _call(reference: Reference, method: str, /, *args: Any, **kwargs: Any) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from concoord._base import rules
 from concoord._host.runtime import copies
 from concoord._values import instances, iterators
 from concoord._values.kinds import fields_of
@@ -19,10 +20,12 @@ def deliverable(instance: Any, result: Any, is_shared: bool, is_inner: bool) -> 
     into its proxy. `is_shared` says that something else, such as the object, still refers to the
     result. `is_inner` says that the caller is another hosted object.
 
-    A result that could already be sent before cluster version 4 is not replaced. If the caller is
-    another hosted object, that applies to every value that can be pickled.
+    Any other result that could already be sent before cluster version 4 is not replaced. If the
+    caller is another hosted object, that applies to every value that can be pickled.
     """
     cls: Any = type(result)
+    if result is instance and is_inner and rules.current.chains_inner_calls:
+        return iterators.substitute(result, Mark.ITSELF)
     if instances.can_encode(cls):
         is_own = result is instance and not is_inner and not issubclass(cls, (tuple, BaseException))
         return OwnCopy(result) if is_own and fields_of(cls) is not None else result

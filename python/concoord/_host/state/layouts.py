@@ -130,7 +130,7 @@ def _structure_of(cls: Any) -> Layout:
     # Loading sets slots and adds items through methods of the class, and hashes immutable keys.
     hooks = [*LOAD_HOOKS, *(() if is_mutable else ("__hash__", "__eq__", "__iter__"))]
     assigns_slots = slots and not hasattr(cls, "__setstate__")
-    runs_setattr = assigns_slots and cls.__setattr__ is not base.__setattr__
+    runs_setattr = assigns_slots and pickled_as.__setattr__ is not base.__setattr__
     hides_slot = any(inspect.getattr_static(cls, it) is not slots_of(cls)[it] for it in slots)
     return layout._replace(
         is_mutable=is_mutable,
