@@ -902,9 +902,9 @@ class UnblockingReturn(Exception):  # noqa: N818 - as above
 
     `concoord.wake` wakes a call without ending the method.
 
-    The keys of `unblockeddict` are the commands of the calls to wake. If the value of a key is
-    `True`, the woken call returns the value of its `BlockingReturn`. If the value is an exception,
-    the woken call raises it. The woken call returns any other value.
+    The keys of `unblockeddict` are the commands of the calls to wake. Each call returns the value
+    of its key, or raises that value if it is an exception. If the value is `True`, and the call has
+    given its `BlockingReturn` a value, the call returns that one.
 
     Effect: The method returns normally. Commands that no longer wait are ignored.
     """

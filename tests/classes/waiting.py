@@ -116,6 +116,19 @@ class Buffer:
         self.getters = [each for each in self.getters if each != command]
 
 
+class Approval:
+    """Wakes a call with `True`, in each of the ways."""
+
+    def wait(self, planned, _concoord_command):
+        self.command = _concoord_command
+        raise BlockingReturn(planned)
+
+    def approve(self, how):
+        if how == "raise":
+            raise UnblockingReturn(None, {self.command: True})
+        wake(self.command, *([] if how == "omit" else [True]))
+
+
 class Timed:
     """Calls that time out, and a counter that a timer increments."""
 

@@ -8,6 +8,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 from blog import Post
+from dateutil import tz
 from support.cluster import Cluster
 from support.frames import WorkerProcess
 
@@ -58,6 +59,21 @@ def test_repeated_or_skipped_hour_arrives_with_its_offset(post, day, fold):
     with pytest.warns(ConcoordWarning, match="repeated or skipped hour keeps its moment"):
         post.keep(time)
     assert post.shown() == repr(dt.datetime.fromisoformat(time.isoformat())) == repr(post.kept())
+
+
+def test_zone_that_would_be_lost_is_refused(post):
+    zone = tz.gettz("Europe/Berlin")
+    post.keep("before")
+    for send in post.keep, concoord.encode:
+        with pytest.raises(TypeError, match=r"would lose that zone.*astimezone"):
+            send([NOON.astimezone(zone)])
+    assert post.kept() == "before"
+
+
+@pytest.mark.parametrize("zone", [tz.UTC, tz.tzoffset(None, 7200)])
+def test_fixed_offset_of_a_library_is_sent(post, zone):
+    post.keep(NOON.astimezone(zone))
+    assert post.kept().isoformat() == NOON.astimezone(zone).isoformat()
 
 
 def test_time_of_day_warns_that_it_loses_its_zone(post):

@@ -63,11 +63,11 @@ class FrozenWriter:
 
 
 @attrs.define
-class Picture:
+class Image:
     url: str
 
 
-class Spot(NamedTuple):
+class Place(NamedTuple):
     x: int
 
 
@@ -92,9 +92,9 @@ def post(request):
 
 
 def losing(sent, place=""):
-    """Expect the warning that an instance of this class loses the name of its class."""
-    text = f"{place} gets an instance of \\w+ in place of {__name__}.{sent.__name__}, so"
-    return pytest.warns(ConcoordWarning, match=text)
+    """Expect the refusal of an instance of this class, which would lose its class."""
+    text = f"{place} could get only an instance of \\w+ in place of {__name__}.{sent.__name__}, so"
+    return pytest.raises(TypeError, match=text)
 
 
 @pytest.mark.parametrize(
@@ -104,16 +104,17 @@ def losing(sent, place=""):
         (Draft, NewTag, "a field of Draft"),
     ],
 )
-def test_argument_becomes_its_annotated_class(post, cls, lost, place):
+def test_argument_that_would_lose_its_class_is_refused(post, cls, lost, place):
+    post.keep("before")
     with losing(lost, place):
         post.save(cls(title="t", tags=[NewTag(name="a")]))
-    assert post.shown() == "Draft(title='t', tags=[Tag(name='a')])"
+    assert post.kept() == "before"
 
 
-def test_argument_of_a_constructor_does_so_too(post):
+def test_argument_of_a_constructor_is_refused_too(post):
     with losing(NewDraft):
         concoord.create(post, NewDraft(title="t"))
-    assert post.shown() == "Draft(title='t', tags=[])"
+    assert not concoord.exists(post)
 
 
 def test_class_with_the_same_name_in_another_module_gives_no_warning(post):
@@ -129,18 +130,19 @@ def test_conversion_that_is_not_used_gives_no_warning_of_a_lost_class(post):
 
 def test_annotations_lead_through_containers_and_unions(post):
     ann = blog.Author("ann")
-    with pytest.warns(ConcoordWarning, match="loses its class"):
-        shown = post.show(
-            Writer("ann"),
-            images={ann: [Picture("u"), None]},
-            pair=(Spot(1), blog.Mood.GLAD),
-            bundle={"author": Writer("ann")},
-            one=Writer("ann"),
-            other=NewDraft(title="t"),
-        )
+    shown = post.show(
+        Author("ann"),
+        images={ann: [Image("u"), None]},
+        pair=(Place(1), blog.Mood.GLAD),
+        bundle={"author": Author("ann")},
+        one=Author("ann"),
+        other=Draft(title="t"),
+    )
     images = {ann: [blog.Image("u"), None]}
     pair = blog.Place(1), blog.Mood.GLAD
     assert shown == repr([ann, images, pair, {"author": ann}, ann, Draft(title="t")])
+    with losing(NewDraft, "the parameter 'others' of Post.show"):
+        post.show(ann, other=NewDraft(title="t"))
 
 
 def test_argument_that_may_be_a_stored_key_stays_a_stand_in(post):

@@ -60,6 +60,23 @@ def test_waiters_acquire_in_order_of_arrival(locks: WorkerProcess, which: str) -
     assert locks.apply(by(3, "release", which)) == [None]
 
 
+@pytest.mark.parametrize("version", [5, 6])
+@pytest.mark.parametrize(
+    ("planned", "how", "results"),
+    [
+        (None, "wake", {5: None, 6: True}),
+        ("planned", "wake", {5: "planned", 6: True}),
+        ("planned", "omit", {5: "planned", 6: "planned"}),
+        (None, "raise", {5: None, 6: True}),
+        ("planned", "raise", {5: "planned", 6: "planned"}),
+    ],
+)
+def test_true_arrives_as_the_result_from_version_6_on(version, planned, how, results) -> None:
+    with WorkerProcess("waiting.Approval", version=version) as worker:
+        assert worker.apply(by(1, "wait", planned)) == [Parked()]
+        assert worker.apply(by(2, "approve", how)) == [Woken(1, 1, results[version]), None]
+
+
 def test_errors_have_the_messages_of_the_first_concoord(locks: WorkerProcess) -> None:
     for which, error, words in [
         ("lock", RuntimeError, "cannot release un-acquired lock"),
@@ -259,7 +276,7 @@ def test_woken_calls_return_the_value_of_unblocking_return(locks: WorkerProcess)
     ]  # fmt: skip
     puts = [buffer(3, "put", item) for item in "bcd"]
     assert locks.apply(*puts) == [None, None, Parked()]
-    assert locks.apply(buffer(4, "get")) == [Woken(3, 5, None), "b"]
+    assert locks.apply(buffer(4, "get")) == [Woken(3, 5, True), "b"]
     assert locks.apply(buffer(4, "get"), buffer(4, "get"), buffer(4, "get")) == ["c", "d", Parked()]
     woken, ended = locks.apply(buffer(5, "fail"))
     assert isinstance(woken.outcome.error, KeyError)

@@ -154,6 +154,12 @@ class Rules:
     """A result of `concoord.get` has `bool`, `str` and loops as the proxy of a program has them."""
     chains_inner_calls: bool = _since(6)
     """If a method returns `self` to another object, that object gets its proxy and no copy."""
+    wakes_with_true: bool = _since(6)
+    """A call that is woken with `True` returns `True`."""
+    refuses_lost_classes: bool = _since(6)
+    """An argument does not become an annotated class with another name, but raises `TypeError`."""
+    refuses_unnamed_zones: bool = _since(6)
+    """A `datetime` can't be sent if its zone has neither a name nor a fixed offset."""
 
 
 def _of(version: int) -> Rules:

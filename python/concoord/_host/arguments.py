@@ -2,7 +2,8 @@
 
 If a client sends an instance of a class that the worker has not imported, the worker decodes it as
 a *stand-in*: a `Record` or a `Row`, which has the fields but no methods. If the parameter is
-annotated with a class that has those fields, the method gets an instance of that class instead.
+annotated with a class that has those fields and the same name, the method gets an instance of that
+class instead. With another name, the value would lose its class, so the call raises `TypeError`.
 """
 
 from __future__ import annotations

@@ -308,7 +308,9 @@ class Host:
     def unblock(self, signal: UnblockingReturn) -> Any:
         """Handle an `UnblockingReturn`: wake the calls that it names, and return its result."""
         for command, value in dict(signal.unblockeddict).items():
-            timers.wake(command, value)
+            # Classes for the original ConCoord pass `True` to ask for the planned result.
+            planned = scope.waits_to_change("wake").planned_result(command)
+            timers.wake(command, planned if value is True and planned is not None else value)
         return signal.returnvalue
 
     def check_stack(self) -> None:

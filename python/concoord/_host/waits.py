@@ -377,11 +377,16 @@ class ObjectWaits:
             self._has_immutable_calls = False
         return parked is not None
 
+    def planned_result(self, command: Command) -> Any:
+        """Return the value of the `BlockingReturn` of a call, or `None` if it no longer waits."""
+        parked = self.parked.get(call_id(command)) if isinstance(command, Command) else None
+        return None if parked is None else parked.value
+
     def wake(self, command: Command, value: Any) -> bool:
-        """End a parked call. Return False if it no longer waits."""
+        """End a parked call with this result. Return False if it no longer waits."""
         parked = self.parked.pop(call_id(command), None) if isinstance(command, Command) else None
         if parked is not None:
-            self._woken.append((parked.command, parked.value if value is True else value))
+            self._woken.append((parked.command, value))
             _leave_queue(parked)
         return parked is not None
 

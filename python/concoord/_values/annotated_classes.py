@@ -96,17 +96,22 @@ class Fitter:
         annotations = _field_annotations(cls)
         return {name: self.fit(it, annotations.get(name)) for name, it in fields.items()}
 
-    def warn_of_loss(self, place: str) -> None:
-        """Warn the caller if a fitted value has lost the name of its class.
+    def refuse_loss(self, place: str) -> None:
+        """Raise `TypeError` if a fitted value has lost the name of its class.
 
         `place` describes the parameter or the field that gets the value.
         """
-        if self._loss is not None and rules.current.warns_of_lost_classes:
-            caller_warnings.add(
-                f"{place} gets an instance of {self._loss.annotated_class} in place of "
-                f"{self._loss.sent_class:.200}, so the value loses its class: import that class in "
-                f"a hosted module, or pass an instance of {self._loss.annotated_class}"
-            )
+        if self._loss is None:
+            return
+        sent, annotated = self._loss
+        loss = (
+            f"an instance of {annotated} in place of {sent:.200}, so the value loses its class: "
+            f"import that class in a hosted module, or pass an instance of {annotated}"
+        )
+        if rules.current.refuses_lost_classes:
+            raise TypeError(f"the call is refused, since {place} could get only {loss}")
+        if rules.current.warns_of_lost_classes:
+            caller_warnings.add(f"{place} gets {loss}")
 
     def _parts(self, value: Any, annotation: Any) -> Any:
         arguments = typing.get_args(annotation)

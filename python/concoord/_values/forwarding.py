@@ -50,7 +50,7 @@ class _NotGiven:
 
 
 NOT_GIVEN: Any = _NotGiven()
-"""The default of the name in `get`. Without a positional name, `get` uses the keyword `name`."""
+"""The default of a parameter for which `None` is an ordinary value, such as the name in `get`."""
 
 _SPECIAL = {"__bool__", "__str__", "__repr__"}
 """Operators that work on every Python object. Each kind of proxy defines them itself."""

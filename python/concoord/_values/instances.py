@@ -242,7 +242,7 @@ def _instance_or_stand_in(
         instance = _build(cls, kind, dict(values), dict(further), is_argument=is_argument)
         if instance is not None:
             if fitter:
-                fitter.warn_of_loss(f"a field of {cls.__qualname__}")
+                fitter.refuse_loss(f"a field of {cls.__qualname__}")
             return instance
     stand_in = Row(origin, named) if kind == NAMED_TUPLE else Record(origin, named, further)
     if cls is not None:
@@ -264,11 +264,11 @@ def take_mark_of_stand_ins() -> bool:
 def fit(value: Any, annotation: Any, place: str) -> Any:
     """Return an argument whose stand-ins are instances of their annotated classes, if they fit.
 
-    Warn the caller if that drops the name of a class. `place` describes the parameter.
+    Raise `TypeError` if that drops the name of a class. `place` describes the parameter.
     """
     fitter = _Revival().fitter
     fitted = fitter.fit(value, annotation)
-    fitter.warn_of_loss(place)
+    fitter.refuse_loss(place)
     return fitted
 
 

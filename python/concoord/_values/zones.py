@@ -50,11 +50,20 @@ def check_time_of_day(time: datetime.time) -> None:
 
 
 def _name_of(time: datetime.datetime) -> str | None:
-    zone_class = getattr(sys.modules.get("zoneinfo"), "ZoneInfo", None)
-    if zone_class is None or not isinstance(time.tzinfo, zone_class):
-        return None
-    name = getattr(time.tzinfo, "key", None)
-    return name if isinstance(name, str) and _NAME.fullmatch(name) else None
+    """Return `None` if the offset is all that there is to send, and refuse any other zone."""
+    zone = time.tzinfo
+    zone_class = getattr(sys.modules.get("zoneinfo"), "ZoneInfo", ())
+    name = getattr(zone, "key", None) if isinstance(zone, zone_class) else None
+    if isinstance(name, str) and _NAME.fullmatch(name):
+        return name
+    # Without a date, only a zone with a fixed offset can tell its offset.
+    if rules.current.refuses_unnamed_zones and zone is not None and zone.utcoffset(None) is None:
+        raise TypeError(
+            f"a datetime with a zone of the class {type(zone).__name__} can't be sent, since it "
+            "would lose that zone. Convert it first, as in astimezone(ZoneInfo('Europe/Paris')) "
+            "or astimezone(UTC)"
+        )
+    return None
 
 
 def _warn(subject: str) -> None:

@@ -23,6 +23,7 @@ from concoord._host.waits import (
     PlainCommand,
     Timer,
 )
+from concoord._values.forwarding import NOT_GIVEN
 
 __all__ = ["Client", "Command", "Parked", "PlainCommand", "Timer"]
 
@@ -176,7 +177,7 @@ def log_time() -> float:
     return scope.current.clock_ms / 1000
 
 
-def wake(command: Command, value: Any = True, /) -> bool:
+def wake(command: Command, value: Any = NOT_GIVEN, /) -> bool:
     """End a call that waits because its method has raised `BlockingReturn`.
 
     >>> from concoord.exception import BlockingReturn
@@ -195,13 +196,16 @@ def wake(command: Command, value: Any = True, /) -> bool:
     Args:
         command: The `_concoord_command` of the waiting call. ConCoord passes that last parameter to
             a method that declares it.
-        value: What the waiting call returns. If the value is an exception, the call raises it. With
-            `True`, the call returns the value of its `BlockingReturn`.
+        value: What the waiting call returns. If the value is an exception, the call raises it. By
+            default, the call returns the value of its `BlockingReturn`.
 
     Returns:
         False if the call no longer waits, and otherwise True.
     """
-    return scope.waits_to_change("wake").wake(command, value)
+    waits = scope.waits_to_change("wake")
+    if value is NOT_GIVEN or (value is True and not rules.current.wakes_with_true):
+        value = waits.planned_result(command)
+    return waits.wake(command, value)
 
 
 def check_timer(function: str, method: object, *, must_exist: bool = False) -> None:
