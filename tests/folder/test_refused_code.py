@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import pytest
-from support.dev import ANY_PORTS
+from support.dev import ANY_PORTS, Dev
 from support.folders import OPEN, SHOP
 from support.ledger_site import FIRST, with_method
 
@@ -69,6 +69,8 @@ def test_restore_and_dev_accept_stored_code(project: Project) -> None:
     where = "-a", "127.0.0.1", "-p", "14000", "--data-dir", "restored"
     done = project.command("snapshot", "restore", "backup", "-o", "shop.Cart", "--no-serve", *where)
     assert done.returncode == 0, done.stderr
+    with Dev(project.folder, "shop.Cart", "--data-dir", "data") as dev:
+        assert "refused" not in dev.log()
 
 
 @pytest.mark.cluster
