@@ -79,11 +79,9 @@ class Reader:
     def use_shelf(self, name, action):
         ACTIONS[action](concoord.get(Shelf, name))
 
-    def try_out(self, book):
-        copy.deepcopy(concoord.get(Book, book)).put("loan", None)
-
     def copy_list_of(self, book):
-        return copy.deepcopy([concoord.get(Book, book)]) == [concoord.get(Book, book)]
+        value = concoord.get(Book, book), [concoord.get(Book, book)]
+        return copy.deepcopy(value) == value
 
     def use_list(self, name):
         return use_list(concoord.get(WishList, name))

@@ -59,6 +59,9 @@ class Book:
     def __getitem__(self, name):
         return vars(self)[name]
 
+    def __str__(self):
+        return f"lost {self.lost}"
+
 
 class Product:
     by_code = concoord.Index("code", unique=True)

@@ -188,6 +188,15 @@ def test_awaited_read_returns_its_value(address, read):
     asyncio.run(main())
 
 
+def test_text_of_an_object_takes_no_place_in_the_results(db):
+    book = db.get(Book, next(NAMES))
+    with db.batch() as batch:
+        book.lose()
+        assert str(book) == "lost today"
+        book.flag()
+    assert batch.results == [None, None]
+
+
 def test_read_that_is_not_awaited_at_once_keeps_its_place(address):
     async def main():
         with contextlib.closing(aio.open(address)) as db:

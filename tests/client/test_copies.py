@@ -211,11 +211,11 @@ def test_proxy_refuses_to_be_copied(db, name):
         lambda: copy.copy(book),
         lambda: copy.deepcopy(book),
         lambda: copy.deepcopy({"book": book}),
-        lambda: db.get(Reader).try_out(name),
     ):
         with pytest.raises(TypeError, match=r"concoord\.fields"):
             attempt()
     assert book.loan == Loan(3)
+    # An object may store a proxy, so a method may copy the values that contain one.
     assert db.get(Reader).copy_list_of(name)
 
 
@@ -225,12 +225,6 @@ def test_other_kinds_of_proxies_refuse_a_deep_copy(address):
         for proxy in older, db.get(Map), awaited.get(Book), awaited.get(aio.Map):
             with pytest.raises(TypeError, match="would change the same object"):
                 copy.deepcopy(proxy)
-
-
-@pytest.mark.heavy
-def test_logged_copy_of_a_proxy_of_version_5_still_succeeds():
-    with WorkerProcess("borrowing.Reader", "borrowing.Book", version=5) as worker:
-        assert worker.call("try_out", "emma") is None
 
 
 def test_proxy_behaves_like_its_object_in_a_program_and_in_a_method(db, name):

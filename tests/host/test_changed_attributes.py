@@ -58,6 +58,11 @@ def upgrade(tmp_path):
     return upgrade
 
 
+def test_attribute_that_moves_into_a_helper_of_the_constructor_is_not_lost(upgrade):
+    new = account("def __init__(self): self.clear()") + "    def see(self): self.seen = True\n"
+    assert upgrade(account(), new) == 100
+
+
 @pytest.mark.parametrize(
     "start",
     [

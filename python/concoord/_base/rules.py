@@ -148,8 +148,6 @@ class Rules:
     """The instances in the copy of an attribute refuse assignments."""
     freezes_items: bool = _since(6)
     """The items of another object refuse changes, as its attributes do."""
-    refuses_copies_of_proxies: bool = _since(6)
-    """`copy.copy` and `copy.deepcopy` refuse a result of `concoord.get`."""
     forwards_all_operators: bool = _since(6)
     """A result of `concoord.get` has `bool`, `str` and loops as the proxy of a program has them."""
     chains_inner_calls: bool = _since(6)

@@ -18,7 +18,8 @@ import uuid
 from typing import TYPE_CHECKING, Any, NoReturn, SupportsIndex
 
 from concoord._base import rules
-from concoord._base.block import Placeholder, open_block
+from concoord._base.batch_block import BatchBlock
+from concoord._base.block import Placeholder, open_block, outside_of_block
 from concoord._base.facets import (
     BINARY,
     IN_PLACE,
@@ -220,7 +221,14 @@ def text(proxy: Forwarding) -> str:
     """
     cls = proxy._concoord_class  # noqa: SLF001 - of this module
     name = next((it for it in ("__str__", "__repr__") if has_operator(cls, it)), None)
-    return repr(proxy) if name is None else str(_call_at_once(proxy, name))
+    if name is None:
+        return repr(proxy)
+    if not isinstance(block := open_block(), BatchBlock):
+        return str(_call_at_once(proxy, name))
+    # The text takes no place in `results`, which would otherwise depend on the level of a logger.
+    block.catch_up()
+    with outside_of_block():
+        return str(_call_at_once(proxy, name))
 
 
 def _call_at_once(proxy: Forwarding, name: str) -> Any:

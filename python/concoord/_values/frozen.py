@@ -62,10 +62,8 @@ _SCALARS = frozenset({
 _SHARED = type, types.FunctionType, types.ModuleType, logging.Logger
 """Pickle stores instances of these classes by name, so a copy shares them with its original."""
 
-_MARKS_OF_FIELDS = (
-    "__dataclass_fields__", "__attrs_attrs__", "__pydantic_validator__", "__concoord_origin__",
-)  # fmt: skip
-"""A dataclass, an attrs class, a model of pydantic and a stand-in each have one of these."""
+_MARKS_OF_FIELDS = "__dataclass_fields__", "__attrs_attrs__", "__pydantic_validator__"
+"""A dataclass, an attrs class and a model of pydantic each have one of these."""
 
 _DICTS_OF_MODELS = "__pydantic_private__", "__pydantic_extra__"
 """The dicts in which a model of pydantic keeps its private and its extra attributes."""
@@ -293,7 +291,8 @@ def _methods_to_refuse(cls: Any) -> tuple[str, ...] | None:
         return None
     if issubclass(cls, tuple(_FROZEN)):
         return _CHANGES
-    return () if _is_ordinary(cls) or any(hasattr(cls, it) for it in _MARKS_OF_FIELDS) else None
+    has_fields = any(hasattr(cls, it) for it in _MARKS_OF_FIELDS) and not _may_be_shared(cls)
+    return () if has_fields or _is_ordinary(cls) or hasattr(cls, "__concoord_origin__") else None
 
 
 def _is_immutable(cls: Any) -> bool:
@@ -334,9 +333,14 @@ def _is_ordinary(cls: Any) -> bool:
     Only then is the copy surely a new instance, which may be changed in place. A class with its own
     hooks may return a shared instance, as a logger does.
     """
-    hooks = "__new__", "__reduce__", "__reduce_ex__", "__setstate__"
-    is_usual = all(getattr(cls, it, None) is getattr(object, it, None) for it in hooks)
-    return is_usual and cls not in copyreg.dispatch_table
+    return not _may_be_shared(cls) and getattr(cls, "__setstate__", None) is None
+
+
+def _may_be_shared(cls: Any) -> bool:
+    """Return whether pickle may return an existing instance of a class in place of a copy."""
+    hooks = "__new__", "__reduce__", "__reduce_ex__"
+    is_usual = all(getattr(cls, it, None) is getattr(object, it) for it in hooks)
+    return not is_usual or cls in copyreg.dispatch_table
 
 
 def _fields(value: Any) -> list[str]:

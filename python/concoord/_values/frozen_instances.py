@@ -2,7 +2,8 @@
 
 The instance gets a *frozen class*: a subclass that imitates its *plain class*. The instance equals
 a plain one, and its `__class__` is the plain class. Copies, pickles and whatever its methods create
-are plain. Only a test such as `type(loan) is Loan` tells the two apart.
+are plain. A test such as `type(loan) is Loan` tells the two apart, and `Loan.__subclasses__()`
+lists the frozen class.
 """
 
 from __future__ import annotations

@@ -39,14 +39,19 @@ _LITERALS: dict[type, type] = {
 @functools.cache
 def containers_of(cls: type) -> dict[str, type]:
     """Return each attribute that the constructor only ever sets to one type of container."""
-    types = collections.defaultdict(set)
+    types: dict[str, set[Any]] = collections.defaultdict(set)
     for name, field in getattr(cls, "__dataclass_fields__", {}).items():
         if field.default_factory in CONTAINERS:
             types[name].add(field.default_factory)
-    for constructor in "__init__", "__post_init__":
-        for name, container in _assigned(cls, constructor, set()):
-            types[name].add(container)
+    for name, container in assigned_at_creation(cls):
+        types[name].add(container)
     return {name: it.pop() for name, it in types.items() if len(it) == 1 and None not in it}
+
+
+def assigned_at_creation(cls: type) -> Iterator[tuple[str, type | None]]:
+    """Yield each attribute that the constructor and its helper methods set, with its container."""
+    for constructor in "__init__", "__post_init__":
+        yield from _assigned(cls, constructor, set())
 
 
 def _assigned(cls: type, method: str, seen: set[str]) -> Iterator[tuple[str, type | None]]:

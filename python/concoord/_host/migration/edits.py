@@ -29,7 +29,7 @@ from concoord._host.migration.checks import (
     migrating,
 )
 from concoord._host.migration.constants import CONTAINERS, Constant, constants_of
-from concoord._host.migration.containers import containers_of
+from concoord._host.migration.containers import assigned_at_creation, containers_of
 from concoord._host.migration.rollback import Direction
 from concoord._host.runtime.sorted_dict import SortedDict
 from concoord._values.kinds import fields_of
@@ -105,7 +105,7 @@ class Edit:
         cls = self._hosted.cls
         old = self._earlier
         new = Earlier.of(self._hosted)
-        self._lost |= _removed(old, new)
+        self._lost |= _removed(old, new) - {name for name, _ in assigned_at_creation(cls)}
         # `by_name.py` checks the declared fields, and a property stores nothing under its own name.
         gained = _removed(new, old).difference(fields_of(cls) or ())
         self._gained |= {it for it in gained if not _is_property(cls, it)}
@@ -181,16 +181,18 @@ class Edit:
         """Give an object the attributes that the new constructor sets to a constant.
 
         Raise `MigrationError` instead if the object lacks a gained attribute, and has a lost one.
-        With `--drop-values`, delete the lost attribute.
+        With `--drop-values`, delete the lost attribute, unless a method still sets it.
         """
         missing = [it for it in self._added if not hasattr(instance, it)]
         others = self._gained.difference(self._added)
         lacked = missing or sorted(it for it in others if not _stores(instance, it))
         left = sorted(it for it in self._lost if _stores(instance, it))
         if lacked and self._direction is Direction.DROPPING_VALUES:
-            for each in left:
+            still_used = _assigned_anywhere(self._hosted.cls)
+            for each in set(left) - still_used:
                 _delete(instance, each)
-        elif lacked and left:
+            left = [it for it in left if it in still_used]
+        if lacked and left:
             raise MigrationError(
                 f"existing objects of {type(instance).__name__} lack the attribute '{lacked[0]}', "
                 f"and have '{left[0]}', which the class no longer sets in a new object. If that is "

@@ -457,16 +457,6 @@ class Reference(InProcess):
         """Pickle only the class and the name, so an object may keep a reference."""
         return Reference, (self._concoord_class, self._concoord_name)
 
-    def __copy__(self) -> Reference:
-        """Raise `TypeError`, since the copy would change the same object."""
-        return self.__deepcopy__({})
-
-    def __deepcopy__(self, memo: dict[int, Any]) -> Reference:
-        """Refuse to copy a reference alone. An object may store one, so a value keeps it."""
-        if not memo and rules.current.refuses_copies_of_proxies:
-            forwarding.refuse_copy(self)
-        return Reference(self._concoord_class, self._concoord_name)
-
     def __repr__(self) -> str:
         """Return the class and the name."""
         return f"<{self._concoord_class.__qualname__} {self._concoord_name!r:.200}>"
