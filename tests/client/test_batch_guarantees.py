@@ -77,6 +77,8 @@ def test_batch_of_a_proxy_sends_no_write_if_its_block_raises(db):
     assert not concoord.exists(shelf)
 
 
+# An open folder refuses a restore.
+@pytest.mark.parametrize("address", ["three replicas"], indirect=True)
 def test_no_kind_of_batch_goes_on_after_a_restore(address, db, tmp_path):
     def run(*words):
         subprocess.run([*CONCOORD, *words, "-b", address], check=True, cwd=tmp_path)

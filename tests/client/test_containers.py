@@ -66,7 +66,9 @@ def outcome(action, target, arguments, cls):
     # Sort, because the iteration order of a set may change when a restart reloads it.
     if cls is set and isinstance(result, list | str):
         return sorted(map(str, result))
-    return type(result), list(result.items()) if isinstance(result, dict) else result
+    # The read-only copy of an item has a subclass of its stored type.
+    name = type(result).__name__.removeprefix("frozen_")
+    return name, list(result.items()) if isinstance(result, dict) else result
 
 
 def action_of(name):

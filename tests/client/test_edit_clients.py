@@ -113,9 +113,12 @@ class PriceOfClient:
     currency: str
 
 
-def test_value_of_unknown_class_gets_class_of_present_value(db, name):
-    concoord.edit(db.get(Invoice, name), {"price": PriceOfClient(1, "USD")})
-    assert db.get(Invoice, name).price == Price(1, "USD")
+def test_value_that_would_lose_its_class_is_refused(db, name):
+    invoice = db.get(Invoice, name)
+    before = invoice.price
+    with pytest.raises(TypeError, match="'price' could get only an instance of Price in place of"):
+        concoord.edit(invoice, {"price": PriceOfClient(1, "USD")})
+    assert invoice.price == before
 
 
 def test_built_in_and_ready_made_objects_are_refused(db):

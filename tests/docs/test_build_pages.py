@@ -238,9 +238,9 @@ def test_tests_of_the_guide_to_testing_pass() -> None:
 
 
 def test_examples_of_the_folder_guide_run() -> None:
-    cart, opening, reopening = examples_of("folder")
+    cart, opening = examples_of("folder")
     Path("shop.py").write_text(cart)
-    assert [run_program(opening, reopening) for _ in range(2)] == ["1\n", "2\n"]
+    assert [run_program(opening) for _ in range(2)] == ["1\n", "2\n"]
 
 
 def test_examples_of_the_guide_to_exploring_run() -> None:

@@ -153,7 +153,7 @@ print(db.get(bank.Account, "ada", email="ada@example.org").answer())
 
 
 def test_folder_is_shown_saved_and_restored(shell: Shell) -> None:
-    cart, add_tea, _ = blocks(FOLDER, "python")
+    cart, add_tea = blocks(FOLDER, "python")
     Path("shop.py").write_text(cart)
     assert run_program(add_tea) == "1\n"
     objects, console = commands(FOLDER, "concoord console")
@@ -172,7 +172,7 @@ def test_folder_is_shown_saved_and_restored(shell: Shell) -> None:
 def test_folder_of_a_killed_replica_repeats_its_calls_after_an_update(
     shell: Shell, project: Project, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    cart, add_tea, _ = blocks(FOLDER, "python")
+    cart, add_tea = blocks(FOLDER, "python")
     package = Tea(project, monkeypatch)
     project.write("shop.py", f"import tea\n{cart}")
     monkeypatch.chdir(tmp_path.parent)  # The kill ends all processes in the project's folder.

@@ -196,10 +196,11 @@ def test_forked_child_keeps_the_folder_and_restarts_its_replica(project: Project
         assert child.ask("cart.add(3)") == "3"
 
 
-def test_fork_installs_no_code_under_its_parent(project: Project) -> None:
+def test_fork_counts_its_parent_as_another_program(project: Project) -> None:
     edit = "open('shop.py', 'a').write('# an edit')"
-    fork = f"import os\nif os.fork(): os.wait()\nelse: {edit}; concoord.open('./data', shop)"
-    assert "another program has" in project.python("-c", OPEN + fork).stderr
+    opening = "concoord.open('./data', shop, upgrade='alone')"
+    fork = f"import os\nif os.fork(): os.wait()\nelse: {edit}; {opening}"
+    assert "beside another program" in project.python("-c", OPEN + fork).stderr
 
 
 def test_command_runs_the_jobs_of_a_folder(project: Project) -> None:

@@ -123,4 +123,5 @@ def text(value: Any) -> str:
         parts = list(map(text, value))
     else:
         return repr(value)
-    return f"{type(value).__name__}({', '.join(parts)})"
+    # The read-only copy of an item has a subclass of its stored type.
+    return f"{type(value).__name__.removeprefix('frozen_')}({', '.join(parts)})"

@@ -27,7 +27,7 @@ _ARITHMETIC = (
     "or", "xor",
 )  # fmt: skip
 
-IN_PLACE = frozenset(f"__i{it}__" for it in _ARITHMETIC)
+IN_PLACE: frozenset[str] = frozenset(f"__i{it}__" for it in _ARITHMETIC)
 BINARY = frozenset({
     *(f"__{side}{it}__" for it in (*_ARITHMETIC, "divmod") for side in ("", "r")),
     "__lt__", "__le__", "__gt__", "__ge__",
