@@ -69,7 +69,7 @@ class Calls:
         return [it for it in found if isinstance(it, ast.FunctionDef) and program.is_own(it)]
 
     def named_classes(self, expression: ast.AST) -> list[ast.ClassDef]:
-        """If an expression stands for a class, return its statement and those of its bases."""
+        """If an expression stands for a class, return the statements of it and of its bases."""
         program = self.program
         match value_of(program, expression):
             case ast.Name() as name if self._is_class_parameter(name):
@@ -169,7 +169,7 @@ class Calls:
                 self._follow(statement.value, 0)
 
     def _follow(self, value: ast.AST, stages: int) -> None:
-        """Add what a call may run through a value, after the import has called it so many times."""
+        """Add what a call may run through a value, after the import has called it this often."""
         if (value, stages) in self._followed or stages > _STAGES_MAX:
             return
         self._followed.add((value, stages))
@@ -202,7 +202,7 @@ def methods_of(classes: Iterable[ast.ClassDef]) -> Iterator[ast.FunctionDef]:
 
 
 def _nested(program: Program, function: ast.AST, depth: int) -> list[ast.AST]:
-    """Return the functions at a depth inside a function, except those that it calls itself."""
+    """Return the functions at a depth inside a function, except the ones that it calls itself."""
     if depth == 0:
         return [function]
     nodes = list(body_of(function))

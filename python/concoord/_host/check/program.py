@@ -152,7 +152,7 @@ class Program:
         return value
 
     def is_own(self, node: ast.AST) -> bool:
-        """Return whether the author of the class has written a node, and not that of a library."""
+        """Return whether the author of the class has written a node, and no library's author."""
         module = self.module_of[node]
         return self._is_local(module) or module.partition(".")[0] == self._package
 
