@@ -15,15 +15,14 @@ import json
 import time
 from argparse import Namespace
 from collections.abc import Callable
-from statistics import median
 from typing import NamedTuple
 
 from loads import jobs, pages, tpcc, transfers
 from runner import builds, servers
 from runner.builds import PYTHON, Build, path
-from runner.rounds import Figures, alternate, medians
+from runner.rounds import Figures, alternate, shares
 from runner.servers import FOLDER
-from runner.tables import Rows, cell
+from runner.tables import Rows
 from support.cluster import DURABLE, Cluster
 from support.processes import cpu_seconds
 
@@ -173,13 +172,4 @@ def run(options: Namespace) -> Rows:
         with contextlib.ExitStack() as stack:
             both = [LOADS[load](Setup(stack, it, options)) for it in (before, now)]
             results = alternate(Prepared.measure, both, [load], options.rounds, warm_ups=1)
-        old, new = results[load].values()
-        # The speed of a shared machine drifts, so compare the two revisions within each round.
-        shares = [ours["µs"] / theirs["µs"] for ours, theirs in zip(new, old, strict=True)]
-        yield {
-            "load": load,
-            "µs before": medians(old)["µs"],
-            "µs now": medians(new)["µs"],
-            "share": median(shares),
-            "shares of rounds": f"{cell(min(shares))} to {cell(max(shares))}",
-        }
+        yield {"load": load, **shares(*results[load].values())}

@@ -45,6 +45,18 @@ def medians(rounds: list[Figures]) -> Figures:
     return {name: median(it[name] for it in rounds if name in it) for name in rounds[0]}
 
 
+def shares(before: list[Figures], now: list[Figures]) -> dict[str, float | str]:
+    """Return the columns that compare the microseconds of two revisions."""
+    # The speed of a shared machine drifts, so compare the two revisions within each round.
+    each = [ours["µs"] / theirs["µs"] for ours, theirs in zip(now, before, strict=True)]
+    return {
+        "µs before": medians(before)["µs"],
+        "µs now": medians(now)["µs"],
+        "share": median(each),
+        "shares of rounds": f"{cell(min(each))} to {cell(max(each))}",
+    }
+
+
 def spread(rounds: list[Figures], name: str) -> str:
     """Return the range of a figure."""
     values = [it[name] for it in rounds if name in it]

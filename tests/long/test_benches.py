@@ -26,6 +26,7 @@ LOADS = {
     "embedded": ("--orders 200 --rounds 1 --no-limits", "| one write |"),
     "etcd": (BRIEF, "All clients use gRPC"),
     "events": (f"{BRIEF} --readers 40 --rates 0 --old-program {PROGRAM}", "| watches, old |"),
+    "everyday": (f"HEAD --base-concoord {PROGRAM} {BRIEF}", "| page of 20 rows |"),
     "export": ("--accounts 10 20", "| 20 |"),
     "failover": ("--rounds 1", "| a silent host | etcd |"),
     "folder": (f"--base {sys.executable} {BRIEF} --idle 0.3", "| wake-ups of an idle folder"),
