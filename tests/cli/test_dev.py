@@ -140,9 +140,10 @@ def test_dev_shows_and_reloads_all_its_classes(tmp_path: Path) -> None:
     write_class(tmp_path / "chat.py", "Room", 2)
     with Dev(tmp_path, "Map", "bank.Account", "Schedule", "chat.Room", "bank.Account") as dev:
         code = re.search(r"import concoord.*?\n\n", dev.output, re.DOTALL)[0]
-        assert re.findall(r"(\w+) = ", code) == ["map", "account", "schedule", "room"]
+        assert re.findall(r"(\w+) = ", code) == ["db", "map", "account", "schedule", "room"]
         code += "assert (account.answer(), room.answer()) == (1, 2)"
-        subprocess.run([sys.executable, "-c", code], check=True, stdout=subprocess.DEVNULL)
+        command = [sys.executable, "-c", code]
+        subprocess.run(command, cwd=tmp_path, check=True, stdout=subprocess.DEVNULL)
 
         write_class(tmp_path / "chat.py", "Room", "3 or id(self)")
         until(lambda: dev.ask("POST", "call/Room/answer") == 3)

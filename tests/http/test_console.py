@@ -61,7 +61,7 @@ def card(page: Page, title: str) -> Locator:
 
 @pytest.mark.long
 def test_count_continues_after_the_leader_is_killed_in_the_console(dev: Dev, page: Page) -> None:
-    # Paste the three lines into Python, and open the printed address.
+    # Paste the lines into Python, and open the printed address.
     lines = dev.output.split("\n\n")[1]
     pasted = subprocess.run(
         [sys.executable, "-i"], input=f"{lines}\n".encode(), capture_output=True

@@ -74,7 +74,7 @@ class Dev(Api):
             assert line, self.log()
             self.output += line
         super().__init__(*re.search(r"(http://\S+)/#token=(\S+)", self.output).groups())
-        self.bootstrap = re.search(r'connect\("(.*)"\)', self.output)[1]
+        self.bootstrap = re.search(r'open\("(.*)"\)', self.output)[1]
         self.key_file = re.search(r"Key file: (.*)", self.output)[1]
 
     def __enter__(self) -> Dev:

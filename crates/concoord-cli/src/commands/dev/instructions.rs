@@ -13,11 +13,11 @@ use concoord_protocol::operation::Operation;
 use super::dev_cluster::DevCluster;
 
 /// The names in lower case that a variable of the example can't have.
-const RESERVED: &str = "and as assert async await break class concoord continue def del elif else \
-                        except finally for from global help if import in is lambda nonlocal not or \
-                        pass raise return try while with yield";
+const RESERVED: &str = "and as assert async await break class concoord continue db def del elif \
+                        else except finally for from global help if import in is lambda nonlocal \
+                        not or pass raise return try while with yield";
 
-/// Returns the text for a cluster of these classes. The first one is the default class.
+/// Returns the text for a cluster of these classes.
 pub(super) fn instructions(
     cluster: &DevCluster,
     interfaces: &[Interface],
@@ -37,14 +37,12 @@ pub(super) fn instructions(
         None => "the replicas and deletes their data".into(),
     };
     // A call may wait at a breakpoint.
-    let timeout = if cluster.terminal.is_some() { ", \"24h\"" } else { "" };
-    let first_arguments = format!("\"{}\"{timeout}", cluster.bootstrap());
-    // A folder keeps the default class of its first start.
-    let default = if cluster.data_dir.is_none() { interfaces.first() } else { None };
+    let timeout = if cluster.terminal.is_some() { ", timeout=\"24h\"" } else { "" };
     format!(
-        "{running} running. Paste this into Python:
+        "{running} running. Paste this into Python, in this folder:
 
 import concoord
+db = concoord.open(\"{bootstrap}\"{timeout})
 {examples}
 
 Console:  http://{gateway}/#token={token}
@@ -52,32 +50,26 @@ Console:  http://{gateway}/#token={token}
 
 To add a class, run `{upgrade} module.Class` in this folder.
 Ctrl-C stops {stops}.",
-        examples = examples(&first_arguments, interfaces, default).join("\n"),
+        bootstrap = cluster.bootstrap(),
+        examples = examples(interfaces).join("\n"),
         token = *token.to_text(),
         key_file = cluster.key_file().display(),
         upgrade = cluster.upgrade_command(),
     )
 }
 
-/// Returns Python code for each class that connects to an object and changes nothing but a counter.
-fn examples(
-    first_arguments: &str,
-    interfaces: &[Interface],
-    default: Option<&Interface>,
-) -> Vec<String> {
+/// Returns Python code for each class that uses an object and changes nothing but a counter.
+fn examples(interfaces: &[Interface]) -> Vec<String> {
     let mut taken: BTreeSet<String> = RESERVED.split(' ').map(String::from).collect();
     let example = |interface: &Interface| {
         let mut variable = interface.class_name().to_lowercase();
         while !taken.insert(variable.clone()) {
             variable.push('_');
         }
-        let class = if default == Some(interface) {
-            String::new()
-        } else {
-            format!(", cls=\"{}\"", interface.class)
-        };
+        let (module, class) = interface.class.rsplit_once('.').unwrap_or_default();
+        let module = if module.starts_with("concoord.object.") { "concoord.proxy" } else { module };
         let call = example_call(&variable, interface);
-        format!("{variable} = concoord.connect({first_arguments}{class})\n{call}")
+        format!("from {module} import {class}\n{variable} = db.get({class})\n{call}")
     };
     interfaces.iter().map(example).collect()
 }
@@ -111,10 +103,10 @@ mod tests {
         let interfaces = ["a.Room", "b.Room", "a.Class"]
             .map(|class| Interface { class: class.into(), ..Interface::default() });
         let expected = [
-            "room = concoord.connect(\"B\")\nhelp(room)",
-            "room_ = concoord.connect(\"B\", cls=\"b.Room\")\nhelp(room_)",
-            "class_ = concoord.connect(\"B\", cls=\"a.Class\")\nhelp(class_)",
+            "from a import Room\nroom = db.get(Room)\nhelp(room)",
+            "from b import Room\nroom_ = db.get(Room)\nhelp(room_)",
+            "from a import Class\nclass_ = db.get(Class)\nhelp(class_)",
         ];
-        assert_eq!(examples("\"B\"", &interfaces, interfaces.first()), expected);
+        assert_eq!(examples(&interfaces), expected);
     }
 }
