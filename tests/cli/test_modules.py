@@ -64,6 +64,19 @@ def test_module_stands_for_its_classes_with_objects(end: str, expected: list[str
     assert [cls.__name__ for cls in classes_of(module_of(MIXED + end))] == expected
 
 
+@pytest.mark.parametrize(
+    "source",
+    [
+        "@concoord.atomic\nclass User(pydantic.BaseModel): age: int = 0",
+        "@dataclasses.dataclass\nclass User: by_age = concoord.Index('age'); age: int = 0",
+        "@dataclasses.dataclass\nclass User:\n @concoord.atomic\n def greet(self): pass",
+    ],
+)
+def test_class_of_values_that_is_marked_as_hosted_has_objects(source: str) -> None:
+    module = module_of(f"import concoord, dataclasses, pydantic\n{source}")
+    assert classes_of(module) == [module.User]
+
+
 def test_module_without_such_a_class_is_refused() -> None:
     with pytest.raises(ValueError, match="has no class to host"):
         LocalObjects(module_of(MIXED + "__all__ = ['Item']"))

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import inspect
-from types import ModuleType
+from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, TypeGuard, is_typeddict
 
 from concoord._base.argument_types import check_type
+from concoord._base.index import Index
+from concoord._base.interface import ATOMIC, ATOMIC_CLASS
 from concoord._values.kinds import adapter_of
 
 if TYPE_CHECKING:
@@ -28,8 +30,8 @@ def classes_in(given: Iterable[type | ModuleType]) -> list[type]:
 def classes_of(module: ModuleType) -> list[type]:
     """Return the classes in a module's `__all__`, or else the public classes that it defines.
 
-    Classes of values, exceptions, abstract classes and protocols are left out. Raise `ValueError`
-    if no class remains.
+    Exceptions, abstract classes and protocols are left out. So are classes of values, unless they
+    use `concoord.atomic` or declare an index. Raise `ValueError` if no class remains.
     """
     if hasattr(module, "__all__"):
         offered = [getattr(module, name, None) for name in module.__all__]
@@ -47,9 +49,19 @@ def classes_of(module: ModuleType) -> list[type]:
 
 
 def _has_objects(cls: type) -> bool:
-    is_value = adapter_of(cls) is not None or is_typeddict(cls) or issubclass(cls, BaseException)
+    is_model = adapter_of(cls) is not None and not _is_marked_as_hosted(cls)
+    is_value = is_model or is_typeddict(cls) or issubclass(cls, BaseException)
     is_interface = inspect.isabstract(cls) or getattr(cls, "_is_protocol", False)
     return not is_value and not is_interface
+
+
+def _is_marked_as_hosted(cls: type) -> bool:
+    members = [it for base in cls.__mro__ for it in vars(base).values()]
+    return (
+        any(ATOMIC_CLASS in vars(base) for base in cls.__mro__)
+        or any(type(it) is FunctionType and hasattr(it, ATOMIC) for it in members)
+        or any(type(it) is Index for it in members)
+    )
 
 
 def _is_class(value: object) -> TypeGuard[type]:
