@@ -250,8 +250,8 @@ def test_lasting_change_of_the_decimal_context_is_a_note(capsys, statement, is_n
     )
 
 
-def test_secret_in_a_constructor_is_a_note(capsys):
-    line = write_shop("def f(self): os.urandom(8)\ndef __init__(self): self.key = os.urandom(8)")
+def test_secret_that_the_import_draws_is_a_note(capsys):
+    line = write_shop("def __init__(self): self.key = os.urandom(8)\nKEY = os.urandom(8)")
     assert main(["shop.Shop"]) == 0
     problem, _ = capsys.readouterr().err.splitlines()
     assert problem.startswith(f"shop.py:{line}: note: this value is the same in every cluster")

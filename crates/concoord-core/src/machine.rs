@@ -134,7 +134,8 @@ impl Machine {
     pub(crate) fn new(Hosting { classes, default_class, code }: Hosting, view: View) -> Self {
         let embedded = classes.embedded().cloned().collect();
         let mut steps = HostedSteps::default();
-        // The default object may have set timers when it was created. So the worker is asked once.
+        // Before cluster version 6, the default object exists from the start, and may have set
+        // timers. So the worker is asked once.
         steps.reset(0);
         Self {
             objects: Objects::new(classes, &default_class),

@@ -203,7 +203,7 @@ impl Driver {
     }
 
     /// Adds an object that so far exists only in Python's memory, together with its `SortedDict`s.
-    /// This is the default object of a new cluster, or an object of cluster version 1.
+    /// Only clusters before version 6 have such objects.
     pub(crate) fn adopt(&self, py: Python<'_>, adopted: Adopted<'_>) -> PyResult<()> {
         let Adopted { class_name, name, unstored } = adopted;
         let objects = self.objects();

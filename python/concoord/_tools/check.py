@@ -115,7 +115,7 @@ def _warnings(cls: type) -> list[Finding]:
     program = Program(cls)
     if not program.classes:
         return []
-    found = [*_in_source(program, cls), *_known_secrets(program, cls), *_unstable_jobs(program)]
+    found = [*_in_source(program, cls), *_known_secrets(program), *_unstable_jobs(program)]
     return _first_of_each_line([it for it in found if it.rule not in signatures.REMEDIES])
 
 
@@ -157,7 +157,7 @@ def _notes(cls: type) -> Iterator[Finding]:
                 "note: the context of decimal changes for all objects, until a replica restarts"
             )
             yield from _report(program, node, "decimal", problem)
-    yield from _known_secrets(program, cls)
+    yield from _known_secrets(program)
     yield from _unstable_jobs(program)
     yield from _left_out(program, cls)
     if hasattr(cls, LOST_HOOK) and not lost_hook_replacement(cls):
@@ -179,12 +179,12 @@ def _left_out(program: Program, cls: type) -> Iterator[Finding]:
                 yield from _report(program, _definition(program, name), "none", problem)
 
 
-def _known_secrets(program: Program, cls: type) -> Iterator[Finding]:
+def _known_secrets(program: Program) -> Iterator[Finding]:
     for node in program.reached():
-        if draws_known_secret(program, node, has_default=not is_explicit(cls)):
+        if draws_known_secret(program, node):
             problem = (
                 "note: this value is the same in every cluster, and so is not secret, if it is "
-                "generated during an import or in the constructor of the default object"
+                "generated during an import"
             )
             yield from _report(program, node, "secret", problem)
 

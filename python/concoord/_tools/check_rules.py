@@ -114,14 +114,11 @@ def changes_decimal_context(program: Program, node: ast.AST) -> bool:
     return calls("setcontext", [node]) or calls("getcontext", owners)
 
 
-def draws_known_secret(program: Program, node: ast.AST, *, has_default: bool) -> bool:
+def draws_known_secret(program: Program, node: ast.AST) -> bool:
     """Return whether a node draws a secret in code that runs before the cluster exists."""
     if not isinstance(node, ast.Call) or not matches(SECRETS, program.resolve(node.func)):
         return False
-    functions = program.enclosing(node, FUNCTIONS)
-    if not functions:
-        return True
-    return has_default and functions[0] in program.members(program.classes, "__init__")
+    return not program.enclosing(node, FUNCTIONS)
 
 
 def _check_name(program: Program, node: ast.AST) -> Iterator[Fault]:

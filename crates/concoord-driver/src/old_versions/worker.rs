@@ -21,6 +21,16 @@ use crate::worker::saving::Pickled;
 
 const WIRE: Wire = Wire(Version::V1);
 
+/// Returns the objects of a cluster that has no checkpoint yet, and was founded at `version`. Before
+/// version 6, that is the default object, which Python has created when it loaded the first class.
+pub(crate) fn first_objects<'py>(
+    py: Python<'py>,
+    host: &Host,
+    version: Version,
+) -> PyResult<Vec<Adopted<'py>>> {
+    if version < Version::V6 { host.take_objects(py) } else { Ok(Vec::new()) }
+}
+
 python_class! {
     Version1Host {
         fn follow_rules();

@@ -33,8 +33,8 @@ use crate::upgrade::violations::Violations;
 /// Which component currently holds the objects. That depends on the cluster version, which the
 /// worker learns from the first request that needs the objects.
 enum Holder {
-    /// The cluster version is not known yet. Python's `Host` holds at most the default object,
-    /// which it created when it loaded the class.
+    /// The cluster version is not known yet. Python's `Host` holds at most the object
+    /// with which a cluster before version 6 starts.
     Host,
     Version1(Version1Host),
     Driver(Arc<Driver>),
@@ -352,7 +352,9 @@ impl<'py> Service<'py> {
     fn driver(&mut self, version: Version) -> PyResult<Arc<Driver>> {
         let driver = match &self.holder {
             Holder::Driver(driver) => Arc::clone(driver),
-            Holder::Host => self.open_with(self.host.take_objects(self.py)?)?,
+            Holder::Host => {
+                self.open_with(version1::first_objects(self.py, &self.host, version)?)?
+            }
             Holder::Version1(_) => {
                 let objects = self.version1(Version::V2)?.take_objects(self.py)?;
                 self.open_with(objects)?
