@@ -24,13 +24,17 @@ def test_caller_and_history_learn_of_a_failed_hook():
 
         brittle = concoord.proxy_for(Brittle)(session=session, name="a")
         brittle.touch()
+        kept = run("remove", "Brittle", "a")
+        assert kept.returncode == 7
+        assert "KeyError" in kept.stderr
+        assert "--force" in kept.stderr
         with pytest.warns(ConcoordWarning, match="__concoord_removing__ .*KeyError"):
-            assert concoord.remove(brittle)
+            assert concoord.remove(brittle, force=True)
         history = run("history", "Brittle", "a").stdout.splitlines()
         assert any("__concoord_removing__" in line and "KeyError" in line for line in history)
 
         brittle.touch()
-        erased = run("remove", "Brittle", "a", "--erase")
+        erased = run("remove", "Brittle", "a", "--erase", "--force")
         assert erased.returncode == 7
         assert "erased" not in erased.stdout
         assert not concoord.exists(brittle)

@@ -1,6 +1,6 @@
 //! Converts errors of the client library to exit codes and messages.
 
-use concoord::Error;
+use concoord::{Error, Exception, Value};
 use concoord_json::{exception_line, shortened};
 use concoord_protocol::quota::is_quota_error;
 use concoord_server::observe::escape;
@@ -28,7 +28,7 @@ impl From<Error> for Failure {
         };
         let message = if let Error::Raised(exception) = &error {
             let effect = if exception.is_partly_run() { PARTLY_RUN } else { "" };
-            exception_line(exception) + effect
+            exception_line(exception) + effect + &notes(exception)
         } else if exit == Exit::Unreachable {
             format!("{error}; {UNREACHABLE_ADVICE}")
         } else {
@@ -39,11 +39,22 @@ impl From<Error> for Failure {
     }
 }
 
+/// Returns the notes that Python prints below an exception, each after a full stop.
+fn notes(exception: &Exception) -> String {
+    let mut attributes = exception.details.iter().flat_map(|details| &details.attributes);
+    let Some((_, Value::List(notes))) = attributes.find(|(name, _)| name == "__notes__") else {
+        return String::new();
+    };
+    let texts = notes.iter().filter_map(|note| match note {
+        Value::Str(text) => Some(format!(". {text}")),
+        _ => None,
+    });
+    shortened(texts.collect())
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
-
-    use concoord::Exception;
 
     use super::*;
 

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use concoord::{Arguments, CallOptions, Error, ObjectName, Value, WarnedResult};
+use concoord::{CallOptions, Error, ObjectName, Value, WarnedResult};
 use concoord_protocol::operation::Operation;
+use concoord_protocol::removal;
 use concoord_protocol::search::{PAGE_NAMES_MAX, Search};
 use concoord_protocol::state_part::StatePart;
 use hyper::http::request::Parts;
@@ -102,14 +103,14 @@ pub(crate) async fn remove(
     class: &str,
     timeout: Duration,
 ) -> Result<Json, Problem> {
-    let [name, erase] = parameters(head, ["name", "erase"])?;
+    let [name, erase, force] = parameters(head, ["name", "erase", "force"])?;
     let operation =
         if flag("erase", erase.as_deref())? { Operation::Erase } else { Operation::Remove };
     let object =
         ObjectName { class: dotted(token_client, class).await?, name: name.unwrap_or_default() };
     let options = CallOptions { object: Some(object), ..CallOptions::default() };
     let (client, method) = (&token_client.client, operation.method());
-    let arguments = Arguments::default();
+    let arguments = removal::arguments(flag("force", force.as_deref())?);
     let key = header(head, "Idempotency-Key")?;
     let WarnedResult { result, warnings } =
         client.call_warned(key, &options, method, &arguments, timeout).await;

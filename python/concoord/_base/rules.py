@@ -140,6 +140,8 @@ class Rules:
 
     parses_durations_in_rust: bool = _since(6)
     """A duration that is given as text is read by the same parser as in the commands."""
+    obeys_failed_removing_hooks: bool = _since(6)
+    """Any failure of `__concoord_removing__` keeps the object, unless its removal is forced."""
     refuses_unknown_timers: bool = _since(6)
     """Setting a timer raises `AttributeError` if the object lacks the method."""
     compares_constructors: bool = _since(6)

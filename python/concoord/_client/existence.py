@@ -92,12 +92,14 @@ def create(proxy: object, /, *args: Any, **kwargs: Any) -> Any:
 
 @overload
 def remove(  # type: ignore[overload-overlap]
-    proxy: Awaited, *, erase: bool = False, wait: bool = False
+    proxy: Awaited, *, erase: bool = False, wait: bool = False, force: bool = False
 ) -> Coroutine[Any, Any, bool]: ...
 @overload
-def remove(proxy: object, *, erase: bool = False, wait: bool = False) -> bool: ...
 def remove(
-    proxy: object, *, erase: bool = False, wait: bool | None = None
+    proxy: object, *, erase: bool = False, wait: bool = False, force: bool = False
+) -> bool: ...
+def remove(
+    proxy: object, *, erase: bool = False, wait: bool | None = None, force: bool = False
 ) -> bool | Coroutine[Any, Any, bool]:
     """Remove an object.
 
@@ -108,7 +110,8 @@ def remove(
     False
 
     Calls that wait at the object raise `ObjectRemovedError`. The proxy stays usable, and behaves as
-    if the object had never been created.
+    if the object had never been created. If the object's hook `__concoord_removing__` raises an
+    exception, the object stays, and `remove` raises that exception.
 
     `erase` and `wait` also work for an object that was removed earlier. Neither option works in a
     method, a transaction or a batch.
@@ -120,6 +123,8 @@ def remove(
             erasure.
         wait: Whether to return only after an index with `on_remove="cascade"` has removed all
             descendants of the object.
+        force: Whether to remove the object even if its hook fails or can't run. The hook can still
+            refuse with `RefusedError`. A method can't use this option.
 
     Returns:
         Whether the object existed.
@@ -134,8 +139,8 @@ def remove(
     if wait:
         refuse_in_block("concoord.remove(wait=True)")
     if isinstance(proxy, InProcess):
-        return proxy._concoord_remove_with(erase=erase, wait=wait)  # noqa: SLF001 - private to users, not to this package
+        return proxy._concoord_remove_with(erase=erase, wait=wait, force=force)  # noqa: SLF001 - private to users, not to this package
     from concoord._client import remote_existence
 
-    removed = remote_existence.remove(proxy, erase=erase, wait=bool(wait))
+    removed = remote_existence.remove(proxy, erase=erase, wait=bool(wait), force=force)
     return cast("bool | Coroutine[Any, Any, bool]", removed)

@@ -72,36 +72,41 @@ async def _awaited(client: Client, method: str, args: Any, kwargs: Any) -> Any:
     return await call(await class_identity.resolved(client, is_awaited=True), method, args, kwargs)
 
 
-def remove(proxy: object, *, erase: bool, wait: bool) -> Any:
+def remove(proxy: object, *, erase: bool, wait: bool, force: bool) -> Any:
     """Remove the object, and return whether it existed."""
     operation = ERASE if erase else REMOVE
+    options = {"force": True} if force else {}
     client, _ = proxy_parts(proxy)
     if isinstance(proxy, BLOCKING):
         catch_up(proxy)
     if wait:
         is_awaited = not isinstance(proxy, BLOCKING)
-        removal = _remove_with_cascade(client, operation, is_awaited=is_awaited)
+        removal = _remove_with_cascade(client, operation, options, is_awaited=is_awaited)
         return removal if is_awaited else finish(removal)
     if isinstance(proxy, BLOCKING):
-        return client.call(operation)
+        return client.call(operation, **options)
     # Inside a transaction, add the removal now rather than in a coroutine. Otherwise it would be
     # lost if the program does not await it.
     if (block := open_block()) is not None:
-        return block.join(class_identity.hosted(client), REMOVE, (), {})
-    return _awaited(client, operation, (), {})
+        return block.join(class_identity.hosted(client), REMOVE, (), options)
+    return _awaited(client, operation, (), options)
 
 
-async def _remove_with_cascade(client: Client, operation: str, *, is_awaited: bool) -> Any:
+async def _remove_with_cascade(
+    client: Client, operation: str, options: dict[str, bool], *, is_awaited: bool
+) -> Any:
     """Remove an object, and ask the cluster until all descendants of the object are gone."""
     # A guard protects the removal. The removal itself may end the guard's token.
     unguarded = client.with_parts(None, None)
 
-    async def call(through: Client, method: str) -> Any:
-        return await _awaited(through, method, (), {}) if is_awaited else through.call(method)
+    async def call(through: Client, method: str, **kwargs: bool) -> Any:
+        if is_awaited:
+            return await _awaited(through, method, (), kwargs)
+        return through.call(method, **kwargs)
 
     # Ask once beforehand, so that nothing is removed if the token lacks the right to ask.
     await call(unguarded, HAS_CASCADE)
-    existed = await call(client, operation)
+    existed = await call(client, operation, **options)
     while await call(unguarded, HAS_CASCADE):
         if is_awaited:
             import asyncio  # other programs start faster without it

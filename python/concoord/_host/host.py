@@ -203,7 +203,7 @@ class Host:
             refusal.refuse_lost_state(classes, files, self._installed)
 
     def take_objects(self) -> list[Adopted]:
-        """Hand the default object over to the driver. The list is empty if there is none."""
+        """Hand over the default object, with which a cluster before version 6 starts, if any."""
         first = self.first
         self.first = None
         return [Adopted(self.default_class, "", first)] if first and self.default_class else []
@@ -334,6 +334,15 @@ class Host:
         self.warn(f"{where} has failed:\n{tracebacks.text(error)}")
         if self._failures is not None:
             self._failures.append(error)
+
+    def note_kept_object(self, error: BaseException) -> None:
+        """Add advice to the exception with which `__concoord_removing__` has stopped a removal."""
+        note = (
+            "The object is not removed, because __concoord_removing__ has not succeeded. To remove "
+            "it all the same, use force=True, or --force in the command."
+        )
+        # This does what `add_note` does, but also works for a frozen exception.
+        vars(error)["__notes__"] = [*vars(error).get("__notes__", ()), note]
 
     def warn_of_removal(self, class_name: str, error: BaseException) -> None:
         """Warn the caller of a removal that the object's `__concoord_removing__` has failed."""

@@ -350,17 +350,10 @@ class LocalObjects:
     def remove(self, cls: type, name: ObjectName = "") -> bool:
         """Remove an object with its timers, as `concoord.remove` does.
 
-        If the hook `__concoord_removing__` raises an exception, `remove` raises that exception
-        after the removal. In a transaction, the next `advance` raises it.
-
         Returns:
             Whether the object existed.
         """
-        earlier = len(self._failures)
-        existed = cast("bool", self._call(self._key(cls, name), None, REMOVE))
-        if len(self._failures) > earlier:
-            raise self._failures.pop()
-        return existed
+        return cast("bool", self._call(self._key(cls, name), None, REMOVE))
 
     def emitted(self, cls: type, name: ObjectName = "") -> list[Any]:
         """Return the values of all events that an object has published with `concoord.emit`."""
@@ -660,8 +653,9 @@ class _Proxy(InProcess):
     def _concoord_remove(self) -> bool:
         return cast("bool", self._call(REMOVE))
 
-    def _concoord_remove_with(self, *, erase: bool, wait: bool | None) -> bool:
-        existed = cast("bool", self._call(ERASE if erase else REMOVE))
+    def _concoord_remove_with(self, *, erase: bool, wait: bool | None, force: bool) -> bool:
+        options = {"force": True} if force else {}
+        existed = cast("bool", self._call(ERASE if erase else REMOVE, **options))
         if erase:
             self._objects._published.pop(self._key, None)  # noqa: SLF001 - the class is in this module
         if wait:

@@ -30,8 +30,10 @@ class InProcess(Forwarding, abc.ABC):
     def _concoord_remove(self) -> bool:
         """Remove the object, and return whether it existed."""
 
-    def _concoord_remove_with(self, *, erase: bool, wait: bool | None) -> bool:
-        """Do the work of `concoord.remove`. A method can use neither of its options."""
+    def _concoord_remove_with(self, *, erase: bool, wait: bool | None, force: bool) -> bool:
+        """Do the work of `concoord.remove`. A method can use none of its options."""
+        if force:
+            raise TypeError("a method can't force a removal: correct the hook, or omit force")
         if wait is not None and not rules.current.explains_waiting_removal:
             raise TypeError("remove() got an unexpected keyword argument 'wait'")
         if wait:

@@ -13,6 +13,7 @@ use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOpti
 use concoord_json::to_json;
 use concoord_protocol::classes::Prefer;
 use concoord_protocol::operation::Operation;
+use concoord_protocol::removal;
 use concoord_protocol::state_part::{PathStep, StatePart};
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
@@ -73,6 +74,9 @@ enum Action {
         /// Also erase its events and its history, even if it was removed earlier
         #[arg(long)]
         erase: bool,
+        /// Remove it even if its hook `__concoord_removing__` fails
+        #[arg(long)]
+        force: bool,
     },
     /// Put objects back as they are in a backup or an archive, also removed ones
     Restore(restore::Options),
@@ -152,8 +156,8 @@ pub(crate) fn run(options: &Options, python: Option<&Path>) -> Result<(), Failur
         Some(Action::Show(shown)) => show(&client, options, shown.object.name(&client)?),
         Some(Action::History(history)) => history::run(&client, history, options.json),
         Some(Action::Edit(edit)) => edit::run(&client, edit, timeout, options.json),
-        Some(Action::Remove { object, erase }) => {
-            remove(&client, options, &object.name(&client)?, *erase)
+        Some(Action::Remove { object, erase, force }) => {
+            remove(&client, options, &object.name(&client)?, *erase, &removal::arguments(*force))
         }
         Some(Action::Restore(restore)) => {
             let target = restore::Target {
@@ -260,16 +264,12 @@ fn remove(
     options: &Options,
     object: &ObjectName,
     erases: bool,
+    arguments: &Arguments,
 ) -> Result<(), Failure> {
     let name = escape::line(&object.to_string());
     let operation = if erases { Operation::Erase } else { Operation::Remove };
     let call_options = CallOptions { object: Some(object.clone()), ..CallOptions::default() };
-    let reply = client.call_warned(
-        &call_options,
-        operation.method(),
-        &Arguments::default(),
-        options.timeout,
-    );
+    let reply = client.call_warned(&call_options, operation.method(), arguments, options.timeout);
     let existed = reply.result? == Value::Bool(true);
     note_warnings(&reply.warnings);
     if reply.warnings.iter().any(|warning| warning.contains("but __concoord_removing__")) {

@@ -79,7 +79,7 @@ impl Maintenance<'_, '_> {
         if runner.objects().exists(&key) {
             timer_calls::load_for_removal(py, runner, &key);
             let object = runner.change(py, &key)?;
-            runner.upkeep(py, &object, |frame| methods::remove(py, runner, frame))?;
+            runner.upkeep(py, &object, |frame| methods::remove(py, runner, frame, true))?;
         }
         Ok(())
     }

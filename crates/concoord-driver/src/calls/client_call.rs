@@ -16,6 +16,7 @@ use concoord_protocol::interface::INIT;
 use concoord_protocol::json_mark::is_marked;
 use concoord_protocol::message::{HostedStep, MethodCall};
 use concoord_protocol::operation::Operation;
+use concoord_protocol::removal;
 use concoord_protocol::restore::Phase;
 use concoord_protocol::value::may_have_instances;
 use pyo3::IntoPyObjectExt;
@@ -121,7 +122,7 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         }
         let returned = if matches!(step, HostedStep::Delete(_)) {
             staging::drop_all(self.runner.objects(), &frame.key);
-            let existed = methods::remove(self.py, self.runner, frame);
+            let existed = methods::remove(self.py, self.runner, frame, self.is_forced()?);
             let result = existed.and_then(|existed| existed.into_bound_py_any(self.py));
             Returned { result, wants_json: false }
         } else if let Some(object) = frame.changed() {
@@ -131,6 +132,17 @@ impl<'a, 'py> ClientCall<'a, 'py> {
             self.call_read_only(frame, &method.expect("only a method is run as a read"))?
         };
         self.end_or_park(frame, returned)
+    }
+
+    /// Whether the call, which is a removal, goes ahead although the object's hook fails.
+    fn is_forced(&self) -> Result<bool, Failure> {
+        if !self.runner.rules().obeys_failed_removing_hooks {
+            return Ok(true);
+        }
+        let Some(kwargs) = self.codec.arguments(self.py, self.call)?.kwargs else {
+            return Ok(false);
+        };
+        Ok(kwargs.get_item(removal::FORCE)?.is_some_and(|it| it.extract().unwrap_or(false)))
     }
 
     /// Runs a method that may change its object, or an operation such as creating or restoring the

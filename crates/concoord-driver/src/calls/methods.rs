@@ -205,22 +205,38 @@ fn construct<'py>(runner: &Runner, frame: &Frame, arguments: Arguments<'py>) -> 
 
 /// Removes the frame's object, unless `__concoord_removing__` or a child prevents that. Returns
 /// whether the object existed.
-pub(crate) fn remove(py: Python<'_>, runner: &Runner, frame: &Frame) -> PyResult<bool> {
+///
+/// If the removal `is_forced`, the hook prevents it only with a `RefusedError`. Otherwise an object
+/// with a broken hook could never be removed.
+pub(crate) fn remove(
+    py: Python<'_>,
+    runner: &Runner,
+    frame: &Frame,
+    is_forced: bool,
+) -> PyResult<bool> {
     let key = &frame.key;
     let has_hook = key.class.has(py, REMOVING_HOOK);
     references::check_removal(py, runner.objects(), key)?;
     if has_hook && let Err(reason) = changed(frame).check_loaded() {
+        if !is_forced {
+            runner.host().note_kept_object(py, reason.value(py))?;
+            return Err(reason);
+        }
         report_failed_removal(py, runner, key, &reason)?;
     } else if has_hook {
         let earlier_events = runner.outbox().count();
         if let Err(error) = run_removing_hook(py, runner, frame) {
-            if error.value(py).is_exact_instance_of::<RefusedError>() {
+            let is_refusal = error.value(py).is_exact_instance_of::<RefusedError>()
+                || (runner.rules().obeys_failed_removing_hooks
+                    && error.is_instance_of::<RefusedError>(py));
+            if is_refusal || !is_forced {
                 let hook = PyString::new(py, REMOVING_HOOK);
                 frame.set_keeps_changes(!key.class.python.is_wholly_atomic(py, &hook)?);
+                if !is_refusal {
+                    runner.host().note_kept_object(py, error.value(py))?;
+                }
                 return Err(error);
             }
-            // Any other exception is only reported, and the removal continues. Otherwise an object
-            // with a broken hook could never be removed.
             runner.outbox().truncate(earlier_events);
             report_failure(runner, key, &PyString::new(py, REMOVING_HOOK), &error)?;
             report_failed_removal(py, runner, key, &error)?;

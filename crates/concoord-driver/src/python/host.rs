@@ -77,6 +77,7 @@ python_class! {
         fn check_stack();
         fn report_failure(cls: &Any<'py>, name: &str, method: &Any<'py>, error: &Any<'py>);
         fn warn(text: &str);
+        fn note_kept_object(error: &Any<'py>);
         fn warn_of_removal(class: &str, error: &Any<'py>);
         fn warn_of_late_erasure(classes: Vec<&str>);
         fn warn_of_distant_erasure(class: &str);
@@ -375,6 +376,7 @@ pub(crate) struct Rules {
     pub(crate) restores_in_parts: bool,
     pub(crate) sends_common_values: bool,
     pub(crate) has_edits: bool,
+    pub(crate) obeys_failed_removing_hooks: bool,
     pub(crate) isolates_timers: bool,
 }
 
