@@ -68,7 +68,7 @@ def test_module_stands_for_its_classes_with_objects(end: str, expected: list[str
     "source",
     [
         "@concoord.atomic\nclass User(pydantic.BaseModel): age: int = 0",
-        "@dataclasses.dataclass\nclass User: by_age = concoord.Index('age'); age: int = 0",
+        "@dataclasses.dataclass\nclass User: by_age = concoord.Index('age')",
         "@dataclasses.dataclass\nclass User:\n @concoord.atomic\n def greet(self): pass",
     ],
 )
