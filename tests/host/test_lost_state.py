@@ -15,7 +15,7 @@ from concoord._host.code.load import LoadError, load_class
 from concoord._tools.check import check
 
 HEAD = """\
-import collections, copy, dataclasses, functools, itertools, logging, time
+import collections, copy, dataclasses, enum, functools, itertools, logging, time
 import concoord
 
 SEEN, NUMBERS, PLANS = {}, itertools.count(), {"basic": {"tags": [], "size": 1}}
@@ -260,6 +260,126 @@ SOURCES = {
                 large["double"] = 2
                 return self.price.add(1), self._row(1), ordered(self.rows)
     """,
+    "changes before an instance has its own list": """
+        class Order: pass
+        class Shop:
+            items, seen, sizes = [], set(), ()
+            def trim(self):
+                self.items.append(1)  # shared
+                self.items = self.items[-100:]
+            def rotate(self):
+                if len(self.items) > 9: self.clear()
+                self.items.append(1)  # shared
+            def begin(self, day):
+                if day != self.day: self.clear()
+                self.items.append(1)
+            def extend(self, more):
+                self.items += more  # shared
+                self.seen |= set(more)  # shared
+                self.sizes += more
+            def clear(self): self.items = []
+            def order(self):
+                order = Order()
+                order.items = []
+    """,
+    "local variables that look global": """
+        rest = []
+        class Shop:
+            def f(self, command):
+                try: import yaml
+                except ImportError: yaml = None
+                from shop import SEEN
+                SEEN = dict(SEEN)
+                SEEN[1] = 2
+                match command:
+                    case {"name": _, **rest}: rest.pop("id")
+            def g(self, command):
+                match command:
+                    case [_, *rest]: rest.pop()
+    """,
+    "class methods that only the import calls": """
+        class Shop:
+            handlers = {}
+            @classmethod
+            def _configure(cls): cls.rate = 2
+            @classmethod
+            def register(cls, name):
+                def add(function): cls.handlers[name] = function
+                return add
+            @classmethod
+            def _count(cls):
+                cls.total = 1  # shared
+            def f(self): self._count()
+        @Shop.register("tea")
+        def tea(): Shop._configure()
+    """,
+    "shared values that nothing changes": """
+        class Open:
+            def add(self, shop): shop.lines.append(1)
+        class Stage(enum.Enum):
+            NEW = 1
+        OPEN, STATS = Open(), Stats()
+        class Shop:
+            def __init__(self):
+                self.state, self.rows = OPEN, {}
+                self.own = OPTIONS | {"tags": []}
+                self.sized = OPTIONS | {"size": 2}  # copy
+                self.stats = STATS  # copy
+            def begin(self, key): self.rows[key] = Stage.NEW
+            def f(self, key):
+                self.state.add(self)
+                self.rows[key]["size"] = 1
+                self.own["tags"].append(1)
+                self.sized["tags"].append(1)
+                self.stats.hit()
+    """,
+    "options that rule out a change": """
+        class Shop:
+            def _price(self, commit=False):
+                if commit: concoord.emit("sold", 1)
+            def _total(self, commit): return self._price(commit)
+            def _row(self, key, mode="r"):
+                if mode == "w": self.rows[key] = []
+            def _ensure(self, key):
+                if key not in self.rows: self.rows[key] = []
+            @concoord.readonly
+            def f(self, key):
+                self._price(commit=False), self._total(False), self._row(key)
+                self._price(key)  # readonly
+                self._ensure("tea")  # readonly
+    """,
+    "caches behind other functions": """
+        def fetch(): return concoord.get(Shop, "rates").days
+        def log(): print(time.time())
+        @functools.cache  # cached
+        def rate(): return fetch()
+        @functools.cache  # cached
+        def total(shop): return sum(shop.items)
+        @functools.cache
+        def table(size): log(); return size
+        class Line:
+            @classmethod
+            def new(cls, depth=0):
+                if depth: return cls.new(depth - 1)
+                return cls()
+            @functools.cached_property  # cached
+            def fee(self): return 1
+        class Shop:
+            def f(self): self.line, self.sum = Line.new(), total(self) * rate() * table(self.size)
+    """,
+    "caches that are not stored": """
+        class Color(enum.Enum):
+            RED = 1
+            @functools.cached_property
+            def label(self): return self.name.title()
+        class Shop:
+            color: Color
+            @functools.cached_property
+            def pattern(self): return 1
+            @functools.cached_property  # cached
+            def fee(self): return 1
+            def __getstate__(self): return {k: v for k, v in vars(self).items() if k != "pattern"}
+    """,
     "accepted lines": """
         class Shop:
             def _fill(self):
@@ -268,6 +388,8 @@ SOURCES = {
             def f(self): self._fill()
             @functools.cached_property  # concoord: ignore
             def fee(self): return 1
+            @functools.cache
+            def tax(self): return self.rate  # concoord: ignore
     """,
 }
 

@@ -1,7 +1,7 @@
 """The rules of `concoord check`. `docs/reference/check.md` describes them.
 
 No rule covers Python's time, random numbers or UUIDs: workers make them deterministic. The rules
-that look at several places of a class are in `check_state`, and those that refuse code are in
+that look at several places of a class are in `check_state`, and the rules that refuse code are in
 `concoord._host.check`.
 """
 

@@ -49,7 +49,7 @@ class Calls:
         self._pending: list[ast.AST] = []
         self._assigned = functools.cache(self._assigned_attributes)
         self._construct(program.classes)
-        self._run(it for it in methods_of(program.classes) if not matches(IMPORT_HOOKS, it.name))
+        self._run(filter(self._is_entry, methods_of(program.classes)))
         self._complete()
 
     def include(self, classes: Iterable[ast.ClassDef]) -> None:
@@ -87,7 +87,11 @@ class Calls:
         if name := attribute_of_self(value):
             if creator := self.creator_of(value):
                 return self.named_classes(creator)
-            return program.definitions(type(self.class_attribute(value, name)))
+            held = (
+                self.class_attribute(value, name),
+                *map(program.imported_value, self._given(value)),
+            )
+            return next(filter(None, (program.definitions(type(it)) for it in held)), [])
         match value:
             case ast.Name("self"):
                 return program.classes_at(value)
@@ -103,9 +107,8 @@ class Calls:
 
     def creator_of(self, expression: ast.AST) -> ast.expr | None:
         """For `self.name`, return a global class or function whose result is assigned to it."""
-        name = attribute_of_self(expression) or ""
-        values = (self._assigned(it).get(name) for it in self.program.classes_at(expression))
-        return next((it.func for it in values if it and self.program.resolve(it.func)), None)
+        called = (it.func for it in self._given(expression) if isinstance(it, ast.Call))
+        return next(filter(self.program.resolve, called), None)
 
     def class_attribute(self, node: ast.AST, name: str) -> object:
         """Return the value that the class around a node has under a name, or else `None`.
@@ -125,11 +128,31 @@ class Calls:
                 return is_first and (is_new or "classmethod" in self.program.marks(function))
         return False
 
-    def _assigned_attributes(self, cls: ast.ClassDef) -> dict[str, ast.Call]:
-        """Return the calls whose results a class assigns to attributes of `self`."""
-        targets = ((attribute_of_self(it), it) for it in ast.walk(cls))
-        values = ((name, assigned_value(self.program, it)) for name, it in targets if name)
-        return {name: it for name, it in values if isinstance(it, ast.Call)}
+    def _given(self, expression: ast.AST) -> Iterator[ast.expr]:
+        """For `self.name`, yield the values that the classes around it assign to that attribute."""
+        for cls in self.program.classes_at(expression):
+            yield from self._assigned(cls).get(attribute_of_self(expression) or "", ())
+
+    def _assigned_attributes(self, cls: ast.ClassDef) -> dict[str, list[ast.expr]]:
+        """Return the values that a class assigns to attributes of `self`."""
+        found: dict[str, list[ast.expr]] = {}
+        for node in ast.walk(cls):
+            if (name := attribute_of_self(node)) and (value := assigned_value(self.program, node)):
+                found.setdefault(name, []).append(value)
+        return found
+
+    def _is_entry(self, method: ast.FunctionDef) -> bool:
+        """Return whether a method of the hosted class counts even if no other method uses it."""
+        if matches(IMPORT_HOOKS, method.name):
+            return False
+        if not self.program.marks(method) & UNBOUND or method.name.endswith("__"):
+            return True
+        # Such a method serves the import if its module uses it, as in `@Shop.register("tea")`.
+        imported = _at_import(self.program.enclosing(method, ast.Module)[0])
+        uses = (it for it in imported if isinstance(it, ast.Attribute) and it.attr == method.name)
+        return not method.name.startswith("_") and all(
+            method not in self.callees(it) for it in uses
+        )
 
     def _complete(self) -> None:
         while True:
@@ -199,6 +222,14 @@ class Calls:
 def methods_of(classes: Iterable[ast.ClassDef]) -> Iterator[ast.FunctionDef]:
     """Yield the methods that some classes define."""
     return (it for cls in classes for it in cls.body if isinstance(it, ast.FunctionDef))
+
+
+def _at_import(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield the nodes of a module that are outside of its functions, and their decorators."""
+    yield node
+    is_function = isinstance(node, FUNCTIONS)
+    for part in getattr(node, "decorator_list", ()) if is_function else ast.iter_child_nodes(node):
+        yield from _at_import(part)
 
 
 def _nested(program: Program, function: ast.AST, depth: int) -> list[ast.AST]:

@@ -7,10 +7,20 @@ The *path* of a value lists the expressions that lead to it. For `self.rows[0]`,
 from __future__ import annotations
 
 import ast
+import collections.abc
+import enum
+import math
 from typing import TYPE_CHECKING
 
 from concoord._host.check.calls import methods_of
-from concoord._host.check.program import body_of, defaults_of, is_class, matches, value_of
+from concoord._host.check.program import (
+    attribute_of_self,
+    body_of,
+    defaults_of,
+    is_class,
+    matches,
+    value_of,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -28,6 +38,11 @@ CHANGING_FUNCTIONS = r"""next | (set|del)attr | object\.__(set|del)attr__ | heap
     | bisect\.insort\w* | random\.shuffle"""
 ARRAYS = r"(numpy | pandas | scipy)\..+"
 CONTAINER_DISPLAYS = ast.List, ast.Set, ast.Dict, ast.ListComp, ast.SetComp, ast.DictComp
+MUTABLE_CONTAINERS = (
+    collections.abc.MutableSequence,
+    collections.abc.MutableMapping,
+    collections.abc.MutableSet,
+)
 
 Path = list[ast.expr]
 
@@ -73,27 +88,62 @@ class Changes:
                 for getter in self._calls.callees(node)[:1]:
                     if "property" in program.marks(getter) and self._first_change(getter, "self"):
                         yield path_of(program, owner)
-            case ast.AugAssign(target, ast.Add() | ast.BitOr(), value):
-                # Only a list, a set or a dict takes such an operand, and each changes in place.
-                if isinstance(value, CONTAINER_DISPLAYS):
-                    yield path_of(program, target)
+            case ast.AugAssign(target) if self._is_in_place(node):
+                yield path_of(program, target)
             case _ if path := changed_path(program, node):
                 # An assignment such as `a.b[0] = 1` changes `a.b`, and not the old `a.b[0]`.
                 if changed := path[:-1] if path[-1] is node else path:
                     yield changed
 
+    def _is_in_place(self, statement: ast.AugAssign) -> bool:
+        """Return whether a statement such as `self.items += more` changes the old value."""
+        name = attribute_of_self(statement.target)
+        held = self._calls.class_attribute(statement, name) if name else None
+        if held is not None:
+            return issubclass(type(held), MUTABLE_CONTAINERS)
+        # A list, a set or a dict takes such an operand, and each changes in place.
+        is_union = isinstance(statement.op, (ast.Add, ast.BitOr))
+        return is_union and isinstance(statement.value, CONTAINER_DISPLAYS)
+
     def _changed_arguments(self, call: ast.Call, function: ast.FunctionDef) -> Iterator[Path]:
-        given = self._arguments(call, function)
-        # After a test of an option, as in `self._find(key, create=False)`, nothing is certain.
-        values = defaults_of(function.args) | given
-        options = {name for name, it in values.items() if _is_option(it)}
-        tests = (it.test for it in body_of(function) if isinstance(it, (ast.If, ast.IfExp)))
-        names = (it for test in tests for it in ast.walk(test) if isinstance(it, ast.Name))
-        tested = [it.lineno for it in names if it.id in options]
-        for parameter, argument in given.items():
+        for parameter, argument in self._arguments(call, function).items():
             line = self._first_change(function, parameter)
-            if line is not None and all(line < it for it in tested):
+            if line is not None and line < self.first_choice(call, function):
                 yield path_of(self._program, argument)
+
+    def first_choice(self, call: ast.Call, function: ast.FunctionDef) -> float:
+        """Return the first line at which a function tests an option of a call, or passes it on.
+
+        An option is a constant, as in `self._find(key, create=False)`. It may rule out whatever
+        the function does from that line on.
+        """
+        values = defaults_of(function.args) | self._arguments(call, function)
+        tests = (it for node in body_of(function) for it in self._tested_by(node))
+        names = (it for test in tests for it in ast.walk(test) if isinstance(it, ast.Name))
+        lines = (it.lineno for it in names if self._is_option(it, values.get(it.id)))
+        return min(lines, default=math.inf)
+
+    def _tested_by(self, node: ast.AST) -> list[ast.expr]:
+        match node:
+            case ast.If(test) | ast.IfExp(test) | ast.Match(test):
+                return [test]
+            case ast.Call(function, arguments, keywords) if self._calls.callees(function):
+                return [*arguments, *(it.value for it in keywords)]
+        return []
+
+    def _is_option(self, use: ast.Name, value: ast.expr | None) -> bool:
+        program = self._program
+        match value:
+            case ast.Constant(None | True | False):
+                return True
+            case ast.Constant():
+                pass
+            case _ if not (value and issubclass(type(program.imported_value(value)), enum.Enum)):
+                return False
+        # `mode == "w"` tests an option. `key in self.rows` also depends on other values.
+        test = program.parent[use]
+        names = ast.walk(test) if isinstance(test, ast.expr) else ()
+        return all(it is use or program.resolve(it) for it in names if isinstance(it, ast.Name))
 
     def _arguments(self, call: ast.Call, function: ast.FunctionDef) -> dict[str, ast.expr]:
         """Return the arguments of a call by the names of their parameters, also that of `self`."""
@@ -195,7 +245,3 @@ def _selects_copy(program: Program, index: ast.AST) -> bool:
         case ast.Call(ast.Attribute(attr=name)):
             return matches(r"is(in|na|null) | not(na|null) | between | contains | arg\w+", name)
     return False
-
-
-def _is_option(value: ast.expr | None) -> bool:
-    return isinstance(value, ast.Constant) and (value.value is None or type(value.value) is bool)

@@ -75,10 +75,12 @@ class Program:
             return owner and f"{owner}.{node.attr}"
         if not isinstance(node, ast.Name):
             return self._imports.get(node, "")
-        for binding in self.bindings(node):
-            if isinstance(binding, ast.alias):
-                return self._imports[binding].replace("*", node.id)
+        for binding in (bindings := self.bindings(node)):
             is_global = isinstance(binding, ast.Global) or not self.enclosing(binding, SCOPES)[1:]
+            # If a function imports a name and also assigns it, that name is a local variable.
+            is_import = is_global or all(isinstance(it, ast.alias) for it in bindings)
+            if isinstance(binding, ast.alias) and is_import:
+                return self._imports[binding].replace("*", node.id)
             return f"{self.module_of[node]}.{node.id}" if is_global else ""
         return node.id
 
@@ -166,8 +168,10 @@ class Program:
         return linecache.getline(file_of(self.module_of[node]), getattr(node, "lineno", 1))
 
     def is_silenced(self, node: ast.AST) -> bool:
-        """Return whether a comment silences the findings at a node."""
-        return IGNORE.search(self.line_of(node)) is not None
+        """Return whether a comment silences a node. That of a `def` covers its decorators."""
+        parent = self.parent.get(node, node)
+        nodes = [node, parent] if node in getattr(parent, "decorator_list", ()) else [node]
+        return any(IGNORE.search(self.line_of(it)) for it in nodes)
 
     def _read(self, module: str) -> None:
         file = file_of(module)
@@ -187,6 +191,8 @@ class Program:
             case ast.FunctionDef(name) | ast.AsyncFunctionDef(name) | ast.ClassDef(name):
                 return [name]
             case ast.ExceptHandler(name=str(name)) | ast.MatchAs(name=str(name)):
+                return [name]
+            case ast.MatchStar(name=str(name)) | ast.MatchMapping(rest=str(name)):
                 return [name]
             case ast.Global(names):
                 return names

@@ -34,16 +34,18 @@ def faults(calls: Calls, changes: Changes) -> Iterator[tuple[ast.AST, Fault]]:
             is_change = any(
                 changes.is_parameter(it[0], method, "self") for it in changes.made_by(node)
             )
-            if is_change or _has_effect(calls, node, {method}):
+            if is_change or _has_effect(calls, changes, node, {method}):
                 yield node, fault
 
 
-def _has_effect(calls: Calls, node: ast.AST, seen: set[ast.AST]) -> bool:
+def _has_effect(calls: Calls, changes: Changes, node: ast.AST, seen: set[ast.AST]) -> bool:
     """Return whether a node calls a function of ConCoord that changes the object."""
     if not isinstance(node, ast.Call) or calls.program.is_silenced(node):
         return False
-    methods = set(calls.callees(node.func) if attribute_of_self(node.func) else ()) - seen
-    seen |= methods
-    return matches(CHANGING_CALLS, calls.program.resolve(node.func)) or any(
-        _has_effect(calls, each, seen) for method in methods for each in body_of(method)
-    )
+    for method in calls.callees(node.func)[:1] if attribute_of_self(node.func) else ():
+        if method not in seen:
+            seen.add(method)
+            end = changes.first_choice(node, method)
+            certain = (it for it in body_of(method) if getattr(it, "lineno", end) < end)
+            return any(_has_effect(calls, changes, it, seen) for it in certain)
+    return matches(CHANGING_CALLS, calls.program.resolve(node.func))

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import ast
 import collections.abc
+import enum
 import inspect
+import itertools
 import types
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -17,6 +19,7 @@ from concoord._host.check.caches import FUNCTION_CACHES
 from concoord._host.check.calls import CONSTRUCTORS, methods_of
 from concoord._host.check.changes import (
     CONTAINER_DISPLAYS,
+    MUTABLE_CONTAINERS,
     STORING_METHODS,
     changed_path,
     path_of,
@@ -27,7 +30,6 @@ from concoord._host.check.program import (
     attribute_of_self,
     body_of,
     default_of,
-    is_class,
     is_local,
     matches,
     value_of,
@@ -42,13 +44,7 @@ if TYPE_CHECKING:
 
 MUTABLE = r"list | dict | set | bytearray | (collections|itertools)\.\w+"
 SHALLOW_COPIES = r"dict | list | copy\.copy | collections\.(OrderedDict|deque)"
-_CONTAINERS = (
-    collections.abc.MutableSequence,
-    collections.abc.MutableMapping,
-    collections.abc.MutableSet,
-    collections.abc.Iterator,
-    types.SimpleNamespace,
-)
+_CONTAINERS = *MUTABLE_CONTAINERS, collections.abc.Iterator, types.SimpleNamespace
 _ANY_ITEM = "[]"
 
 
@@ -129,7 +125,7 @@ class Shared:
             value = program.imported_value(named[-1])
             if type(value) is types.ModuleType:
                 return named == path and is_local(value.__name__) and type(node) is not ast.Call
-            is_definition = is_class(value) or type(value) is types.FunctionType
+            is_definition = issubclass(type(value), (type, types.FunctionType))
             return any(map(program.origins, named)) and (is_definition or _holds_state(value))
         bindings = program.bindings(root) if isinstance(root, ast.Name) else []
         return bool(bindings) and not self._is_in_call(bindings[0])
@@ -150,22 +146,35 @@ class Shared:
             below: list[type] = type.__subclasses__(cls)
             classes = [*classes, *(it for each in below for it in program.definitions(each))]
         functions: list[ast.AST] = [it for it in methods_of(classes) if it.name in CONSTRUCTORS]
-        functions += program.enclosing(node, FUNCTIONS)
-        # The list grows during the loop.
-        for each in (it for function in functions for it in body_of(function)):
+        inner, *outer = program.enclosing(node, FUNCTIONS)
+        functions += outer
+        earlier = (it for it in body_of(inner) if self._may_prepare(it, node, name))
+        # The list of functions grows during the loop.
+        for each in itertools.chain(earlier, (it for body in functions for it in body_of(body))):
             if self._assigns(each, name) or matches(r"setattr|vars|__dict__", _last_name(each)):
                 return True
             called = program.members(classes, attribute_of_self(each) or "")
             functions += [it for it in called if it not in functions]
         others = (it for it in self._calls.nodes if attribute_of_self(it) is None)
-        return any(self._assigns(it, name) and not self._is_of_class(it) for it in others)
+        return any(self._assigns(it, name) and self._may_be_of(it, classes[0]) for it in others)
+
+    def _may_prepare(self, node: ast.AST, change: ast.AST, name: str) -> bool:
+        """Return whether a node of the same function may run before the first change of a value."""
+        if _position(node) >= _position(change):
+            return False
+        # What runs only if `len(self.items) > 100` follows earlier changes.
+        tests = (it.test for it in self._program.enclosing(node, ast.If))
+        return not any(ast.unparse(it).startswith(f"len(self.{name}) >") for it in tests)
 
     def _assigns(self, node: ast.AST, name: str) -> bool:
         is_named = isinstance(node, ast.Attribute) and node.attr == name
         return is_named and assigned_value(self._program, node) is not None
 
-    def _is_of_class(self, node: ast.AST) -> bool:
-        return isinstance(node, ast.Attribute) and bool(self._calls.named_classes(node.value))
+    def _may_be_of(self, node: ast.AST, cls: ast.ClassDef) -> bool:
+        """Return whether a node may be the attribute of an instance of a class."""
+        if not isinstance(node, ast.Attribute) or self._calls.named_classes(node.value):
+            return False
+        return cls in (self._calls.classes_of(node.value) or [cls])
 
     def _default_fault(self, value: ast.AST) -> Fault | None:
         """Return the fault of a change of a parameter, if all calls share its default."""
@@ -204,7 +213,7 @@ class Shared:
                 problem = f"the class changes {target}, but all objects share {ast.unparse(value)}"
                 yield "copy", problem
             for source in _copied_by(self._program, value):
-                steps = {it[0] for it in inside if it}
+                steps = {it[0] for it in inside if it} - _overridden(value)
                 copied = self._shared_values(source)
                 parts = (part for it in copied for step in steps for part in _parts(it, step))
                 if any(map(_holds_state, parts)):
@@ -266,7 +275,7 @@ def _holds_state(value: object) -> bool:
     The other objects of libraries, such as loggers and metrics, are no state of the application.
     """
     cls = type(value)
-    if any("__get__" in vars(it) for it in cls.__mro__) or is_class(value):
+    if any("__get__" in vars(it) for it in cls.__mro__) or issubclass(cls, (type, enum.Enum)):
         return False
     is_array = (cls.__module__, cls.__name__) == ("numpy", "ndarray")
     return issubclass(cls, _CONTAINERS) or is_array or is_local(cls.__module__)
@@ -299,6 +308,18 @@ def _copied_by(program: Program, value: ast.AST) -> list[ast.expr]:
         case ast.Subscript(source, ast.Slice()):
             return [source]
     return []
+
+
+def _overridden(value: ast.AST) -> set[str]:
+    """Return the steps to the items that a copy such as `DEFAULTS | {"tags": []}` replaces."""
+    match value:
+        case ast.BinOp(_, ast.BitOr(), ast.Dict(keys)):
+            return {f"[{it.value!r}]" for it in keys if isinstance(it, ast.Constant)}
+    return set()
+
+
+def _position(node: ast.AST) -> tuple[int, int]:
+    return getattr(node, "lineno", 0), getattr(node, "col_offset", 0)
 
 
 def _starts_in_self(path: Path) -> bool:
