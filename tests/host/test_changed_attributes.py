@@ -63,6 +63,13 @@ def test_attribute_that_moves_into_a_helper_of_the_constructor_is_not_lost(upgra
     assert upgrade(account(), new) == 100
 
 
+@pytest.mark.parametrize("call", ["super().setup()", "Base.setup(self)"])
+def test_attribute_that_moves_into_a_helper_of_a_base_class_is_not_lost(upgrade, call):
+    base = "class Base:\n    def setup(self): self.balance = 0\nclass Account(Base)"
+    new = account(f"def __init__(self): {call}") + "    def see(self): self.seen = True\n"
+    assert upgrade(account(), new.replace("class Account", base)) == 100
+
+
 @pytest.mark.parametrize(
     "start",
     [
@@ -111,13 +118,29 @@ def test_other_container_needs_a_migration(upgrade, members):
     assert RETYPED in upgrade(starting_with("[]"), module(members))
 
 
-def test_other_container_of_a_dataclass_needs_a_migration(upgrade):
+@pytest.mark.parametrize("new", ["concoord.SortedDict", "lambda: collections.defaultdict(list)"])
+def test_other_container_of_a_dataclass_needs_a_migration(upgrade, new):
     def with_factory(factory):
         members = f"items: object = dataclasses.field(default_factory={factory})"
         source = module(members + "\ndef deposit(self): pass")
         return source.replace("class Account", "@dataclasses.dataclass\nclass Account")
 
-    assert RETYPED in upgrade(with_factory("list"), with_factory("concoord.SortedDict"))
+    assert RETYPED in upgrade(with_factory("list"), with_factory(new))
+
+
+def test_other_container_of_a_model_needs_a_migration(upgrade):
+    def with_field(field):
+        source = module(f"items: {field}\ndef deposit(self): pass")
+        return source.replace("class Account", "import pydantic\nclass Account(pydantic.BaseModel)")
+
+    assert RETYPED in upgrade(with_field("list = []"), with_field("dict = {}"))
+
+
+def test_other_default_of_a_defaultdict_needs_a_migration(upgrade):
+    old, new = (starting_with(f"collections.defaultdict({it})") for it in ("list", "set"))
+    assert "new objects get a defaultdict(set)" in upgrade(old, new)
+    same = starting_with("collections.defaultdict(lambda: set())")
+    assert upgrade(same, new, "self.items[0]") == set()
 
 
 def test_container_that_fits_is_accepted(upgrade):

@@ -49,7 +49,7 @@ class Calls:
         self._pending: list[ast.AST] = []
         self._assigned = functools.cache(self._assigned_attributes)
         self._construct(program.classes)
-        self._run(filter(self._is_entry, methods_of(program.classes)))
+        self._run(it for it in methods_of(program.classes) if self._is_entry(it))
         self._complete()
 
     def include(self, classes: Iterable[ast.ClassDef]) -> None:

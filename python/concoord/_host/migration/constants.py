@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from concoord._host.runtime.sorted_dict import SortedDict
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
 VALUES = (
     *(type(None), bool, int, float, complex, str, bytes),
@@ -82,8 +82,19 @@ def constants_of(cls: type) -> dict[str, Constant]:
 
 def definition_of(function: Any) -> ast.FunctionDef | None:
     """Return the syntax tree of a method, or `None` if it has no source."""
-    if type(function) is not FunctionType:
-        return None
+    for node in nodes_around(function):
+        if isinstance(node, ast.FunctionDef) and node.name == function.__code__.co_name:
+            first_line = min([node.lineno, *(it.lineno for it in node.decorator_list)])
+            if first_line == function.__code__.co_firstlineno and function.__code__.co_argcount:
+                return node
+    return None
+
+
+def nodes_around(function: Any) -> Iterable[ast.AST]:
+    """Return the nodes of the module that defines a function, if the function has a source."""
+    # Generated code has no source, as in a dataclass.
+    if type(function) is not FunctionType or function.__code__.co_filename.startswith("<"):
+        return ()
     # Ask the loader for the source. `inspect.getsource` would prefer a file on this host to the
     # cluster's stored version.
     name = function.__globals__.get("__name__", "")
@@ -91,16 +102,8 @@ def definition_of(function: Any) -> ast.FunctionDef | None:
     try:
         source = loader.get_source(name) or ""  # type: ignore[union-attr]
     except (AttributeError, ImportError):
-        return None
-    code = function.__code__
-    if code.co_filename.startswith("<"):  # generated code has no source, as in a dataclass
-        return None
-    for node in ast.walk(ast.parse(source)):
-        if isinstance(node, ast.FunctionDef) and node.name == code.co_name:
-            first_line = min([node.lineno, *(it.lineno for it in node.decorator_list)])
-            if first_line == code.co_firstlineno and code.co_argcount:
-                return node
-    return None
+        return ()
+    return ast.walk(ast.parse(source))
 
 
 def _is_self(method: ast.FunctionDef, node: ast.AST) -> bool:
@@ -185,13 +188,14 @@ def _is_constant(node: ast.expr, constructor: FunctionType) -> bool:
         case ast.Call(function, arguments, keywords):
             cls = named(function, constructor)
             if cls is collections.defaultdict and len(arguments) == 1 and not keywords:
-                return _is_known(named(arguments[0], constructor))
-            return _is_known(cls) and are_constant([*arguments, *(it.value for it in keywords)])
+                return is_known(named(arguments[0], constructor))
+            return is_known(cls) and are_constant([*arguments, *(it.value for it in keywords)])
     value = named(node, constructor)
     return type(value) in VALUES or isinstance(value, enum.Enum)
 
 
-def _is_known(cls: object) -> bool:
+def is_known(cls: object) -> bool:
+    """Return whether a class is one of the `VALUES` or `CONTAINERS`."""
     return any(cls is it for it in (*VALUES, *CONTAINERS))
 
 

@@ -29,7 +29,7 @@ from concoord._host.migration.checks import (
     migrating,
 )
 from concoord._host.migration.constants import CONTAINERS, Constant, constants_of
-from concoord._host.migration.containers import assigned_at_creation, containers_of
+from concoord._host.migration.containers import Container, assigned_at_creation, containers_of
 from concoord._host.migration.rollback import Direction
 from concoord._host.runtime.sorted_dict import SortedDict
 from concoord._values.kinds import fields_of
@@ -95,7 +95,7 @@ class Edit:
         }
         self._lost = earlier.all_attributes - _assigned_anywhere(hosted.cls)
         self._gained = set(self._added)
-        self._retyped: dict[str, type] = {}
+        self._retyped: dict[str, Container] = {}
         # Only a user who has edited the class can follow the advice of a refusal.
         is_installation = is_edited and is_forward and direction is not Direction.RENEWAL
         if is_installation and rules.current.compares_constructors:
@@ -113,7 +113,8 @@ class Edit:
             self._retyped = {
                 name: container
                 for name, container in containers_of(cls).items()
-                if name in old.all_attributes and old.containers.get(name) != container.__name__
+                if (name in old.all_attributes or name in old.containers)
+                and old.containers.get(name) != container.__name__
             }
 
     @property
@@ -197,7 +198,7 @@ class Edit:
                 f"existing objects of {type(instance).__name__} lack the attribute '{lacked[0]}', "
                 f"and have '{left[0]}', which the class no longer sets in a new object. If that is "
                 "its old name, move the value in a method with @concoord.migration. Otherwise "
-                f"delete it there, or set '{lacked[0]}'"
+                f"set '{lacked[0]}' there"
             )
         with migrating(instance, name):
             for each in missing:
@@ -207,7 +208,7 @@ class Edit:
         """Raise `MigrationError` if an attribute whose container has changed has another one."""
         for name, container in self._retyped.items():
             value = getattr(instance, name) if _stores(instance, name) else None
-            if not isinstance(value, CONTAINERS) or isinstance(value, container):
+            if not isinstance(value, CONTAINERS) or container.fits(value):
                 continue
             if isinstance(value, SortedDict):
                 advice = "a migration can't read its items, so use another attribute for that"
