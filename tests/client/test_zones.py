@@ -70,6 +70,15 @@ def test_zone_that_would_be_lost_is_refused(post):
     assert post.kept() == "before"
 
 
+def test_zone_of_pytz_is_sent_by_its_name_if_the_offset_is_right(post):
+    pytz = pytest.importorskip("pytz")
+    time = pytz.timezone("Europe/Berlin").localize(NOON.replace(tzinfo=None))
+    post.keep(time)
+    assert post.shown() == repr(NOON)
+    with pytest.raises(TypeError, match=r"would lose that zone.*@concoord\.migration"):
+        post.keep(time + dt.timedelta(days=2))
+
+
 @pytest.mark.parametrize("zone", [tz.UTC, tz.tzoffset(None, 7200)])
 def test_fixed_offset_of_a_library_is_sent(post, zone):
     post.keep(NOON.astimezone(zone))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import datetime
 import re
 import sys
+from typing import Any
 
 from concoord._base import hooks, program_warnings, rules
 from concoord._values import caller_warnings
@@ -58,10 +59,13 @@ def _name_of(time: datetime.datetime) -> str | None:
         return name
     # Without a date, only a zone with a fixed offset can tell its offset.
     if rules.current.refuses_unnamed_zones and zone is not None and zone.utcoffset(None) is None:
+        if name := _name_in_pytz(time):
+            return name
         raise TypeError(
             f"a datetime with a zone of the class {type(zone).__name__} can't be sent, since it "
             "would lose that zone. Convert it first, as in astimezone(ZoneInfo('Europe/Paris')) "
-            "or astimezone(UTC)"
+            "or astimezone(UTC). If an object stores it, convert it in a method with "
+            "@concoord.migration"
         )
     return None
 
@@ -108,3 +112,13 @@ def _zone(name: str) -> datetime.tzinfo | None:
             return zoneinfo.ZoneInfo(name)
         except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
             return None
+
+
+def _name_in_pytz(time: datetime.datetime) -> str | None:
+    """Return the name of a zone of pytz, if the time has the offset that this zone prescribes."""
+    zone: Any = time.tzinfo
+    if not isinstance(time.tzinfo, getattr(sys.modules.get("pytz"), "BaseTzInfo", ())):
+        return None
+    # Arithmetic and `tzinfo=` may leave a time of pytz with the offset of another season or era.
+    is_exact = zone.normalize(time).utcoffset() == time.utcoffset()
+    return zone.zone if is_exact and _NAME.fullmatch(zone.zone) else None
