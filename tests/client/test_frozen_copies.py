@@ -127,6 +127,20 @@ def test_frozen_instance_creates_plain_ones_fills_caches_and_runs_no_hook():
     assert Exact.subclasses == []
 
 
+def test_frozen_instance_is_ordered_and_copied_by_its_own_methods():
+    class Rank(Plain):
+        def __lt__(self, other):
+            return self.days < other.days if type(self) is type(other) else NotImplemented
+
+    class Table(collections.UserDict):
+        pass
+
+    assert Rank(1) < frozen(Rank(2)) < Rank(3)
+    table = frozen(Table(tea=[])).copy()
+    table["jam"] = []
+    assert (type(table), table) == (Table, {"tea": [], "jam": []})
+
+
 def test_frozen_model_is_dumped_and_validated():
     loan = frozen(Validated(days=[3]))
     outer = pydantic.create_model("Outer", loan=(Validated | Page[int], ...))

@@ -8,14 +8,19 @@ lists the frozen class.
 
 from __future__ import annotations
 
+import collections
 import copy
 import functools
+import operator
 from typing import Any, NoReturn
 
 ADVICE = (
     "this is a copy of an attribute or item, so the change would be lost: call a method of the "
-    "object that makes it, or change a copy.deepcopy(...) of the value"
+    "object that makes it, or change a copy.deepcopy(...) of the value. If a getter fills an "
+    "attribute lazily, give that attribute a name such as _cached_total"
 )
+
+_ORDERINGS = "__lt__", "__le__", "__gt__", "__ge__"
 
 _set_class = vars(object)["__class__"].__set__
 
@@ -131,6 +136,11 @@ def _frozen_class(cls: Any, changing_methods: tuple[str, ...]) -> type:
     members |= {name: _refuse for name in changing_methods if hasattr(cls, name)}
     if cls.__eq__ is not object.__eq__:
         members |= {"__eq__": _equals, "__hash__": cls.__hash__}
+    if any(getattr(cls, it) is not getattr(object, it) for it in _ORDERINGS):
+        members |= {name: _ordering(name) for name in _ORDERINGS}
+    if getattr(cls, "copy", None) is collections.UserDict.copy:
+        # That method empties the original for a moment.
+        members["copy"] = lambda self: copy.copy(self).copy()
     metaclass = type(_FrozenClass.__name__, (_FrozenClass, type(cls)), {})
     # The metaclass of the plain class must not run: it may register the class, or build a schema.
     return type.__new__(metaclass, cls.__name__, (cls,), members)
@@ -138,6 +148,18 @@ def _frozen_class(cls: Any, changing_methods: tuple[str, ...]) -> type:
 
 def _refuse(*_args: object, **_kwargs: object) -> NoReturn:
     raise TypeError(ADVICE)
+
+
+def _ordering(name: str) -> Any:
+    """Return an operator such as `<` that works even if it tests `type(self) is type(other)`."""
+
+    def compare(self: Any, other: Any) -> Any:
+        plain = plain_class(type(self))
+        if type(other) is plain and type(same := copy.copy(self)) is plain:
+            return getattr(operator, name)(same, other)
+        return getattr(plain, name)(self, other)
+
+    return compare
 
 
 def _equals(self: Any, other: Any) -> Any:
