@@ -122,6 +122,10 @@ class Tags(dict):
         return self[key]
 
 
+class Rows(list):
+    pass
+
+
 @concoord.atomic
 class Shelf(collections.UserDict):
     """Its methods are written in Python, and a loop yields its values."""

@@ -199,6 +199,32 @@ def test_text_of_an_object_takes_no_place_in_the_results(db):
     assert batch.results == [None, None]
 
 
+def test_hidden_reads_take_no_place_in_the_results(db):
+    book, values = db.get(Book, next(NAMES)), db.get(Map, next(NAMES))
+    for batch in db.batch(), values.batch():
+        with batch:
+            values.put("key", 1)
+            assert (list(values), "key" in values, bool(values)) == (["key"], True, True)
+            assert not hasattr(book, "missing")
+            values.get("key")
+        assert batch.results == [None, 1]
+        values.clear()
+
+
+def test_awaited_loop_takes_no_place_in_the_results(address):
+    async def main():
+        with contextlib.closing(aio.open(address)) as db:
+            values = db.get(aio.Map, next(NAMES))
+            async with db.batch() as batch:
+                await values.put("key", 1)
+                assert [it async for it in values] == ["key"]
+                with pytest.raises(AttributeError):
+                    await db.get(Book, next(NAMES)).missing
+            assert batch.results == [None]
+
+    asyncio.run(main())
+
+
 def test_read_that_is_not_awaited_at_once_keeps_its_place(address):
     async def main():
         with contextlib.closing(aio.open(address)) as db:

@@ -170,6 +170,25 @@ def test_own_method_pop_and_copy_return_plain_values(db, name):
     assert [type(it) for it in (*plain, tags.pop("tea"))] == [list] * 5
 
 
+def test_new_list_of_items_is_plain_but_its_elements_refuse_changes(db, name):
+    tags, rows = db.get(Tags, name), db.get(borrowing.Rows, name)
+    tags.update(tea=[2], jam=[1])
+    rows.extend([[2], [1]])
+    for items in tags.values(), rows[0:2]:
+        items.sort()
+        assert items == [[1], [2]]
+        with refused():
+            items[0].append(3)
+
+
+def test_loops_and_tests_take_no_place_in_a_batch(db, name):
+    rows = db.get(borrowing.Rows, name)
+    with db.batch() as batch:
+        rows.append(1)
+        assert (list(rows), 1 in rows, bool(rows), rows[0]) == ([1], True, True, 1)
+    assert batch.results == [None, 1]
+
+
 def test_item_in_the_results_of_a_transaction_refuses_changes(db, name):
     with db.transaction() as block:
         db.get(Tags, name).setdefault("tea", [])
@@ -191,6 +210,7 @@ def test_items_of_a_map_and_of_other_kinds_of_proxies_refuse_changes(address, na
             for action in "setdefault", "[]", "get":
                 with refused():
                     ACTIONS[action](mapping)
+        db.get(Map, name).items().sort()
         for action in "values", "items":
             with refused():
                 ACTIONS[action](db.get(Map, name))

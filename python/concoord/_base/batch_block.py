@@ -5,6 +5,8 @@ it. The program goes on while the cluster runs the piece, but only a few pieces 
 time. So the batch needs the same memory for any number of calls, apart from its results.
 
 A read sends the unsent piece, and waits for its own result, which the program may test at once.
+Programs find their results by position. So a read that Python or a proxy makes by itself, as for
+`len`, `str` or a loop, keeps no place in the results, and neither does a missing attribute.
 
 A session and `LocalObjects` share this flow, so a unit test also sees calls get dropped.
 """
@@ -13,6 +15,7 @@ from __future__ import annotations
 
 import abc
 import collections
+import contextlib
 import functools
 import itertools
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
@@ -20,6 +23,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from concoord._base.block import Block, Placeholder, outside_of_block
 from concoord._base.facets import BeyondReachError
 from concoord._base.interface import CREATE
+from concoord._base.reads import is_attribute, is_implicit
 from concoord.exception import (
     CallTimeoutError,
     ClosedError,
@@ -30,7 +34,7 @@ from concoord.exception import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
     from typing import Self
 
 PIECE_CALLS_MAX = 128
@@ -96,6 +100,8 @@ class BatchBlock(Block):
         self._delivered_errors: set[int] = set()
         """The positions of the exceptions that reads have raised in the block."""
         self._stopping_error: BaseException | None = None
+        self._is_last_dropped = False
+        """Whether the last call has lost its place in `results`."""
 
     @abc.abstractmethod
     def _add_call(self, callee: Any, method: str, args: Any, kwargs: Any) -> int:
@@ -122,14 +128,18 @@ class BatchBlock(Block):
         if not self._is_read(callee, method):
             return Placeholder(self, position)
         self.catch_up(is_ordered=not self._is_alone(position))
-        return self._deliver(position)
+        try:
+            return self._deliver(position, method)
+        finally:
+            if is_implicit(method):
+                self.drop_read(position)
 
     def join_awaited(self, callee: Any, method: str, args: Any, kwargs: Any) -> Any:
         """Add a call, and return its placeholder. For a read, `await` returns the result."""
         position = self._add(callee, method, args, kwargs)
         if not self._is_read(callee, method):
             return Placeholder(self, position)
-        return Placeholder(self, position, functools.partial(self._await_read, position))
+        return Placeholder(self, position, functools.partial(self._await_read, position, method))
 
     async def await_room(self) -> None:
         """Let other asyncio tasks run until the next call would not block the event loop."""
@@ -144,11 +154,22 @@ class BatchBlock(Block):
     def convert_last_result(self, joined: Any, convert: Callable[[Any], Any]) -> Any:
         """Pass the result of the call that was just added through a function, now or later."""
         if type(joined) is not Placeholder:
-            self.results[-1] = convert(joined)
-            return self.results[-1]
+            result = convert(joined)
+            if not self._is_last_dropped:
+                self.results[-1] = result
+            return result
         if self._unsent[-1] is None:
             self._unsent[-1] = convert
         return joined
+
+    def drop_read(self, position: int) -> None:
+        """Remove a read from `results`, if it has ended and no call follows it."""
+        if position == self._count - 1 == len(self.results) - 1:
+            self.results.pop()
+            self._errors.pop(position, None)
+            self._delivered_errors.discard(position)
+            self._count -= 1
+            self._is_last_dropped = True
 
     def catch_up(self, *, is_ordered: bool = True) -> None:
         """Run all calls so far, so that a read or a search in the block sees their changes."""
@@ -209,28 +230,28 @@ class BatchBlock(Block):
         self._unsent_bytes += self._add_call(callee, method, args, kwargs)
         self._unsent.append(_was_created if method == CREATE else None)
         self._count += 1
+        self._is_last_dropped = False
         return self._count - 1
 
     def _is_alone(self, position: int) -> bool:
         """Return whether all calls before this one have ended, and none follows it."""
         return len(self.results) == position == self._count - 1
 
-    async def _await_read(self, position: int) -> Any:
+    async def _await_read(self, position: int, method: str) -> Any:
         if position >= len(self.results):
             await self.catch_up_awaited(is_ordered=not self._is_alone(position))
-        return self._deliver(position)
+        return self._deliver(position, method)
 
-    def _deliver(self, position: int) -> Any:
+    def _deliver(self, position: int, method: str) -> Any:
         """Return the result of a read that has ended, or raise its exception."""
         error = self._errors.get(position)
         if error is None:
             return self.results[position]
-        if isinstance(error, BeyondReachError) and position == self._count - 1:
-            # The proxy repeats the read with a greater reach, and that call takes this position.
-            del self._errors[position], self.results[position]
-            self._count -= 1
-        else:
-            self._delivered_errors.add(position)
+        self._delivered_errors.add(position)
+        is_missing = isinstance(error, AttributeError) and is_attribute(method)
+        # After a `BeyondReachError`, the proxy repeats the read with a greater reach.
+        if is_missing or isinstance(error, BeyondReachError):
+            self.drop_read(position)
         raise error
 
     def _end_block(self, kind: type[BaseException] | None) -> bool:
@@ -318,6 +339,19 @@ class BatchBlock(Block):
         # Begin with the newest piece, so that none is sent after an earlier one was dropped.
         while self._open:
             self._open.pop().replies.cancel()
+
+
+@contextlib.contextmanager
+def without_place(block: Block | None) -> Iterator[None]:
+    """If a block is a batch, let the one read in this `with` statement keep no place in it."""
+    if not isinstance(block, BatchBlock):
+        yield
+        return
+    position = block._count  # noqa: SLF001 - the class is in this module
+    try:
+        yield
+    finally:
+        block.drop_read(position)
 
 
 def _was_created(result: Any) -> bool:

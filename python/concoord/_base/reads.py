@@ -9,6 +9,22 @@ from concoord._base.facets import ALL_STORED, IN_PLACE, OPERATORS, Facet, Reach,
 
 _VALUE_OPERATORS = OPERATORS - IN_PLACE - {"__setitem__", "__delitem__", "__call__"}
 
+AT_ONCE = {
+    "__len__", "__contains__", "__iter__", "__reversed__", "__format__", "__int__", "__float__",
+    "__complex__", "__index__", "__bool__", "__str__", "__repr__",
+}  # fmt: skip
+"""Python needs the results of these operators at once, and often calls them by itself."""
+
+
+def is_implicit(method: str) -> bool:
+    """Return whether a call is one of the operators `AT_ONCE`."""
+    return (Facet.of(method).name if ":" in method else method) in AT_ONCE
+
+
+def is_attribute(method: str) -> bool:
+    """Return whether a call reads attributes."""
+    return ":" in method and not Facet.of(method).is_called
+
 
 def is_read(method: str, hosted: type | None) -> bool:
     """Return whether a call reads an attribute, computes an expression, or runs a read-only method.

@@ -11,6 +11,7 @@ import typing
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar
 
 from concoord._base import hooks
+from concoord._base.batch_block import without_place
 from concoord._base.block import open_block, refuse_lookup_in_transaction
 from concoord._base.facets import BINARY, OPERATORS, BeyondReachError, has_operator
 from concoord._client import class_identity, loop_calls, tracing
@@ -158,7 +159,9 @@ class AwaitedProxy(BaseObjectProxy, Generic[T_co]):
         """Yield the items of the object. One call fetches them all, so they are consistent."""
         if not has_operator(self._concoord_class, "__iter__"):
             raise TypeError(f"{self._concoord_class.__name__!r} object is not iterable")
-        for item in await _call(self, forwarding.method_for(self._concoord_class, "__iter__")):
+        with without_place(open_block()):
+            items = await _call(self, forwarding.method_for(self._concoord_class, "__iter__"))
+        for item in items:
             yield item
 
 
@@ -202,7 +205,7 @@ def call(
 
 def _call(proxy: AwaitedProxy[Any], method: str, /, *args: Any, **kwargs: Any) -> Any:
     sent = proxy._concoord_send(method, args, kwargs)  # noqa: SLF001 - the class is in this module
-    return _converted(sent, forwarding.receiver(proxy, method))
+    return _converted(sent, forwarding.receiver(proxy, method, args))
 
 
 def _read(proxy: AwaitedProxy[Any], name: str, method: str) -> Any:

@@ -40,7 +40,8 @@ class BaseProxy(Subscriptable):
         """Make `[]` return a read-only copy, since the object would never see a change of it."""
         super().__init_subclass__(**arguments)
         if "__getitem__" in vars(cls):
-            setattr(cls, "__getitem__", with_frozen_result(vars(cls)["__getitem__"]))  # noqa: B010 - hidden from type checkers
+            item = with_frozen_result("__getitem__", vars(cls)["__getitem__"])
+            setattr(cls, "__getitem__", item)  # noqa: B010 - hidden from type checkers
 
     async def _awaited_result(self, sent: Any) -> Any:
         """Return the result of a call, given what `_call` or `_call_through` has returned."""

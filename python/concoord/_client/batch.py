@@ -68,18 +68,19 @@ class Batching:
 
 def refuse_in_batch(proxy: Batched, what: str) -> None:
     """Raise an error while the caller collects the calls of a proxy."""
-    if _open_batch(proxy) is not None:
+    if open_batch(proxy) is not None:
         raise TransactionError(f"{what} needs its result at once, and can't be used in a batch")
 
 
 def catch_up(proxy: Batched) -> None:
     """Run the calls in the batch of a proxy, so that no call outside of it overtakes them."""
-    if (batch := _open_batch(proxy)) is not None:
+    if (batch := open_batch(proxy)) is not None:
         refuse_in_block("a batch of one proxy")
         batch.catch_up()
 
 
-def _open_batch(proxy: Batched) -> Batch | None:
+def open_batch(proxy: Batched) -> Batch | None:
+    """Return the batch in which the caller collects the calls of one proxy, or `None`."""
     call = proxy._call  # noqa: SLF001 - private to users, not to this package
     return call.batches.get(thread_and_task()) if isinstance(call, Batching) else None
 

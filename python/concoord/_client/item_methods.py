@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._base.block import open_block
 from concoord._values import forwarding, items
-from concoord._values.frozen import frozen
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -18,22 +17,23 @@ def with_frozen_lookups(proxy: Any, hosted: type | None = None) -> Any:
     for name in items.LOOKUPS:
         is_lookup = items.returns_items(hosted, name) if hosted else proxy.__name__ == "Map"
         if is_lookup and name in vars(proxy):
-            setattr(proxy, name, with_frozen_result(vars(proxy)[name]))
+            setattr(proxy, name, with_frozen_result(name, vars(proxy)[name]))
     return proxy
 
 
-def with_frozen_result(method: Callable[..., Any]) -> Callable[..., Any]:
+def with_frozen_result(name: str, method: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a method of a proxy for threads or for asyncio."""
 
     @functools.wraps(method)
     def call(*args: Any, **kwargs: Any) -> Any:
         result = method(*args, **kwargs)
+        freeze = functools.partial(items.frozen_items, name, args)
         if hasattr(type(result), "__await__") and open_block() is None:
-            return _awaited(result)
-        return forwarding.converted(result, frozen)
+            return _awaited(result, freeze)
+        return forwarding.converted(result, freeze)
 
     return call
 
 
-async def _awaited(sent: Awaitable[Any]) -> Any:
-    return frozen(await sent)
+async def _awaited(sent: Awaitable[Any], freeze: Callable[[Any], Any]) -> Any:
+    return freeze(await sent)

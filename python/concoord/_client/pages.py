@@ -10,7 +10,9 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any
 
+from concoord._base.batch_block import without_place
 from concoord._base.block import open_block
+from concoord._client.batch import open_batch
 from concoord.exception import ResultTooLargeError
 
 if TYPE_CHECKING:
@@ -30,7 +32,8 @@ def pages(proxy: Any, arguments: tuple[str, ...]) -> Iterator[Any]:
     """Yield all items. Read each page when it is needed."""
     after: int | None = 0
     while after is not None:
-        after, page = proxy._call("page", after, *arguments)  # noqa: SLF001 - private to users, not to this package
+        with without_place(open_batch(proxy) or open_block()):
+            after, page = proxy._call("page", after, *arguments)  # noqa: SLF001 - private to users, not to this package
         yield from page
 
 
@@ -38,7 +41,8 @@ async def awaited_pages(proxy: Any, arguments: tuple[str, ...]) -> AsyncIterator
     """Yield all items, as `pages` does, for asyncio."""
     after: int | None = 0
     while after is not None:
-        after, page = await proxy._call("page", after, *arguments)  # noqa: SLF001 - private to users, not to this package
+        with without_place(open_block()):
+            after, page = await proxy._call("page", after, *arguments)  # noqa: SLF001 - private to users, not to this package
         for item in page:
             yield item
 

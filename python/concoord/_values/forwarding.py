@@ -18,8 +18,7 @@ import uuid
 from typing import TYPE_CHECKING, Any, NoReturn, SupportsIndex
 
 from concoord._base import rules
-from concoord._base.batch_block import BatchBlock
-from concoord._base.block import Placeholder, open_block, outside_of_block
+from concoord._base.block import Placeholder, open_block
 from concoord._base.facets import (
     BINARY,
     IN_PLACE,
@@ -34,6 +33,7 @@ from concoord._base.facets import (
     reach_of,
 )
 from concoord._base.old_names import keep_old_name
+from concoord._base.reads import AT_ONCE
 from concoord._values import arrays, items, own_copies
 from concoord._values.frozen import frozen, frozen_callable
 from concoord._values.marks import Mark
@@ -55,12 +55,6 @@ NOT_GIVEN: Any = _NotGiven()
 
 _SPECIAL = {"__bool__", "__str__", "__repr__"}
 """Operators that work on every Python object. Each kind of proxy defines them itself."""
-
-_AT_ONCE = {
-    "__len__", "__contains__", "__iter__", "__reversed__", "__format__", "__int__", "__float__",
-    "__complex__", "__index__",
-}  # fmt: skip
-"""Python needs the results of these operators at once, so the batch of one proxy refuses them."""
 
 
 class Forwarding:
@@ -129,16 +123,16 @@ def received(proxy: Any, result: Any) -> Any:
     return proxy if result is Mark.ITSELF or own_copies.take(result) else result
 
 
-def receiver(proxy: Forwarding, method: str) -> Callable[[Any], Any]:
+def receiver(proxy: Forwarding, method: str, args: tuple[Any, ...]) -> Callable[[Any], Any]:
     """Return the function that turns the result of a call into what the caller gets."""
     if method in items.CALLS and items.returns_items(proxy._concoord_class, method):  # noqa: SLF001 - of this module
-        return functools.partial(_received_items, proxy, method)
+        return functools.partial(_received_items, proxy, method, args)
     return functools.partial(received, proxy)
 
 
-def _received_items(proxy: Any, method: str, result: Any) -> Any:
+def _received_items(proxy: Any, method: str, args: tuple[Any, ...], result: Any) -> Any:
     result = received(proxy, result)
-    return result if result is proxy else items.frozen_items(method, result)
+    return result if result is proxy else items.frozen_items(method, args, result)
 
 
 def received_attribute(proxy: Any, name: str, call_of: Callable[..., Any], value: Any) -> Any:
@@ -165,7 +159,7 @@ def converted(result: Any, convert: Callable[[Any], Any]) -> Any:
 def call(proxy: Forwarding, method: str, /, *args: Any, **kwargs: Any) -> Any:
     """Call a method of the proxy's object."""
     result = proxy._concoord_send(method, args, kwargs)  # noqa: SLF001 - of this module
-    return converted(result, receiver(proxy, method))
+    return converted(result, receiver(proxy, method, args))
 
 
 def item(proxy: Forwarding, key: Any, /) -> Any:
@@ -174,7 +168,7 @@ def item(proxy: Forwarding, key: Any, /) -> Any:
     result = proxy._concoord_send(method, (key,), {})  # noqa: SLF001 - of this module
     if items.is_assigned_back(sys._getframe(1)):  # noqa: SLF001 - documented
         return received(proxy, result)
-    return converted(result, receiver(proxy, method))
+    return converted(result, receiver(proxy, method, (key,)))
 
 
 def attribute(proxy: Forwarding, name: str) -> Any:
@@ -221,14 +215,7 @@ def text(proxy: Forwarding) -> str:
     """
     cls = proxy._concoord_class  # noqa: SLF001 - of this module
     name = next((it for it in ("__str__", "__repr__") if has_operator(cls, it)), None)
-    if name is None:
-        return repr(proxy)
-    if not isinstance(block := open_block(), BatchBlock):
-        return str(_call_at_once(proxy, name))
-    # The text takes no place in `results`, which would otherwise depend on the level of a logger.
-    block.catch_up()
-    with outside_of_block():
-        return str(_call_at_once(proxy, name))
+    return repr(proxy) if name is None else str(_call_at_once(proxy, name))
 
 
 def _call_at_once(proxy: Forwarding, name: str) -> Any:
@@ -247,7 +234,7 @@ def operator(name: str) -> Callable[..., Any]:
             if name in BINARY | IN_PLACE:
                 return NotImplemented
             raise TypeError(f"{cls.__name__!r} object has no operator {name}")
-        if name in _AT_ONCE:
+        if name in AT_ONCE:
             proxy._concoord_need_result(name)  # noqa: SLF001 - of this module
         result = call(proxy, method_for(cls, name), *args, **kwargs)
         if name in ("__iter__", "__reversed__"):

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._base import rules
 from concoord._base.facets import Facet, Reach, declared
-from concoord._values.frozen import frozen
+from concoord._values.frozen import frozen, unfrozen
 
 if TYPE_CHECKING:
     from types import FrameType
@@ -51,11 +51,16 @@ def returns_items(cls: type, method: str) -> bool:
     return getattr(getattr(found, "__objclass__", found), "__module__", "") in _STANDARD_MODULES
 
 
-def frozen_items(method: str, result: Any) -> Any:
+def frozen_items(method: str, arguments: tuple[Any, ...], result: Any) -> Any:
     """Freeze the result of a call that returns items."""
+    name = CALLS[method]
     # Between objects, an iterator arrives as a copy if it can be pickled. It may be endless.
-    is_lazy = CALLS[method] in _LOOPS and not isinstance(result, list)
-    return map(frozen, result) if is_lazy else frozen(result)
+    if name in _LOOPS and not isinstance(result, list):
+        return map(frozen, result)
+    # Such a list is no part of the object. Only its elements are.
+    is_slice = name == "__getitem__" and slice in map(type, arguments)
+    is_new = type(result) is list and (is_slice or name in ("values", "items"))
+    return unfrozen(frozen(result)) if is_new else frozen(result)
 
 
 def is_assigned_back(frame: FrameType) -> bool:
