@@ -226,3 +226,30 @@ def test_repair_needs_a_time_in_the_past(bank):
     bank.archived()
     assert "before the damage" in bank.repair("Account", "a").stderr
     assert "in the future" in bank.repair("Account", "a", "--at=9000-01-01").stderr
+
+
+def test_object_with_another_container_than_the_present_code_is_refused(bank):
+    bank.edit("self.lock = DLock()", "self.lock = DLock()\n        self.tags = []")
+    bank.ask("upgrade", ACCOUNT)
+    bank["a"].book(5)
+    bank.ask("snapshot", "save", "with-list")
+    # An upgrade accepts the new container, since the cluster then has no object with the old one.
+    concoord.remove(bank["a"])
+    concoord.remove(bank[""])
+    bank.edit("self.tags = []", "self.tags = set()")
+    bank.ask("upgrade", ACCOUNT)
+
+    words = "objects", "restore", "Account", "a", "--backup", "with-list", "-b", bank.bootstrap
+    for options in (), ("--rollback",):
+        done = bank.run(*words, *options)
+        assert done.returncode == 4
+        assert "the backup's objects of Account have a list in the attribute 'tags'" in done.stderr
+        assert "Nothing was restored" in done.stderr
+    assert not concoord.exists(bank["a"])
+
+    migration = "    @concoord.migration(1)\n    def to_set(self): self.tags = set(self.tags)\n\n"
+    bank.edit("    def wreck", f"{migration}    def wreck")
+    bank.edit("return self.balance, [", "return self.tags, [")
+    bank.ask("upgrade", ACCOUNT)
+    bank.output(*words)
+    assert bank["a"].summary() == (set(), [5])

@@ -8,6 +8,7 @@ import pytest
 from support.dev import ANY_PORTS, Dev
 from support.folders import OPEN, SHOP
 from support.ledger_site import FIRST, with_method
+from support.packages import Tea
 
 import concoord
 from concoord.testing import Cluster
@@ -25,6 +26,10 @@ LOSING = f"""{SHOP}
 SHOWN = """shop.py:19: self.visits changes, but belongs to the class or module
     self.visits.append(day)
     Create the value in __init__, and store it in an attribute of self.
+"""
+MIGRATION = """
+    @concoord.migration(1)
+    def first(self): self.items.append("first")
 """
 
 # Stands in for a release that had no such rule: while the file `old` exists, nothing is refused.
@@ -71,6 +76,37 @@ def test_restore_and_dev_accept_stored_code(project: Project) -> None:
     assert done.returncode == 0, done.stderr
     with Dev(project.folder, "shop.Cart", "--data-dir", "data") as dev:
         assert "refused" not in dev.log()
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize(
+    ("source", "reason"),
+    [
+        (LOSING, SHOWN),
+        (SHOP.replace("self.items = []", "self.goods = []"), "lack the attribute 'goods'"),
+        (SHOP.replace("self.items = []", "self.items = set()"), "new objects get a set"),
+        (SHOP + MIGRATION.replace("first", "other"), "objects have run first under that number"),
+    ],
+    ids=["state", "rename", "container", "migration"],
+)
+def test_restore_checks_changed_files(project: Project, source: str, reason: str) -> None:
+    project.write("shop.py", SHOP + MIGRATION * ("migration" in source))
+    project.output(OPEN + "cart.add(1)")
+    assert project.command("snapshot", "save", "backup", "-b", "./data").returncode == 0
+    project.write("shop.py", source)
+    where = "-a", "127.0.0.1", "-p", "14000", "--data-dir", "restored"
+    done = project.command("snapshot", "restore", "backup", "-o", "shop.Cart", "--no-serve", *where)
+    assert done.returncode != 0
+    assert reason in done.stderr
+
+
+def test_conversion_checks_the_files_that_it_installs(project: Project, monkeypatch) -> None:
+    tea = Tea(project, monkeypatch)
+    project.write("shop.py", "import tea" + SHOP)
+    project.output(OPEN + "cart.add(1)")
+    tea.uninstall()
+    project.write("shop.py", LOSING)
+    assert SHOWN in project.error(OPEN)
 
 
 @pytest.mark.cluster

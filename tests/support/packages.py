@@ -19,6 +19,48 @@ if TYPE_CHECKING:
 
 NOT_AT_REST = 9
 
+TYPES = """
+import dataclasses, enum, typing
+
+class Price(typing.NamedTuple):
+    net: int
+    tax: int
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Point:
+    lat: int
+    lon: int
+
+class Status(enum.Enum):
+    OPEN = enum.auto()
+    PAID = enum.auto()
+"""
+CHANGED_TYPES = (
+    TYPES.replace("    net: int\n    tax: int", "    net: int\n    fee: int = 0\n    tax: int = 0")
+    .replace("    lat: int\n    lon: int", "    lon: int\n    lat: int\n    height: int = 0")
+    .replace("    PAID", "    VOID = enum.auto()\n    PAID")
+)
+"""Another release of these classes, which would misread each stored value."""
+
+TEA_SHOP = """
+import concoord, tea
+
+class Cart:
+    def __init__(self):
+        self.points = concoord.SortedDict()
+
+    def fill(self):
+        self.price = tea.Price(net=100, tax=19)
+        self.points["a"] = tea.Point(lat=52, lon=13)
+        self.status = tea.Status.PAID
+
+    @concoord.readonly
+    def show(self):
+        point = self.points["a"]
+        return f"{self.price.net} {self.price.tax} {point.lat} {point.lon} {self.status.name}"
+"""
+FILLED = "100 19 52 13 PAID"
+
 
 class Tea:
     """The installed package `tea`, which all programs of the test can import."""
@@ -28,13 +70,21 @@ class Tea:
         monkeypatch.setenv("PYTHONPATH", str(self._folder))
         self.install("1.0.0")
 
-    def install(self, version: str, source: str = "") -> None:
+    def install(self, version: str, source: str = "", **submodules: str) -> None:
         self.uninstall()
         information = self._folder / f"tea-{version}.dist-info"
         information.mkdir(parents=True)
         (information / "METADATA").write_text(f"Name: tea\nVersion: {version}\n")
-        (information / "RECORD").write_text("tea.py,,\n")
-        (self._folder / "tea.py").write_text(source)
+        files = {"tea/__init__.py" if submodules else "tea.py": source}
+        files |= {f"tea/{name}.py": text for name, text in submodules.items()}
+        (information / "RECORD").write_text("".join(f"{file},,\n" for file in files))
+        for file, text in files.items():
+            (self._folder / file).parent.mkdir(exist_ok=True)
+            (self._folder / file).write_text(text)
+
+    def install_values(self, version: str, types: str, module: str = "_types") -> None:
+        """Install a release that defines its classes in a submodule, and exports them."""
+        self.install(version, f"from tea.{module} import *", **{module: types})
 
     def uninstall(self) -> None:
         shutil.rmtree(self._folder, ignore_errors=True)

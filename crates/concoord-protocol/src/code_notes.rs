@@ -21,6 +21,9 @@ pub const EARLIER_FILES: &str = "concoord/notes/earlier_files.py";
 /// runs. Below this folder, each outline has the path of its module.
 pub const OUTLINES: &str = "concoord/notes/outlines/";
 
+/// The note with the description of each [absent](Code::is_absent) class.
+pub const ABSENT_CLASSES: &str = "concoord/notes/absent_classes.py";
+
 /// Precedes the names of the old code's notes, which a worker gets for a conversion.
 const OF_OLD_CODE: &str = "concoord/notes/old/";
 

@@ -7,6 +7,7 @@ pub mod local_code;
 mod migration;
 pub(crate) mod monitor;
 pub mod next_code;
+pub(crate) mod package_changes;
 pub mod python_process;
 pub(crate) mod record_service;
 pub(crate) mod statistics;

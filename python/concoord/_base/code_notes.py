@@ -31,8 +31,17 @@ FINDINGS = f"{_FOLDER}findings.py"
 OUTLINES = f"{_FOLDER}outlines/"
 """The folder with a description of each module's classes. See `_host/migration/outlines.py`."""
 
+PACKAGE_OUTLINES = f"{_FOLDER}package_outlines.py"
+"""The same for all imported packages. See `_host/migration/package_outlines.py`."""
+
+VERSIONS = f"{_FOLDER}versions.py"
+"""The fingerprint of stored code, which `package_changes.rs` adds for a worker."""
+
+CHANGED_CLASS = f"{_FOLDER}changed_class.py"
+"""A class that a package has changed since then. `package_changes.rs` takes this note out."""
+
 _OF_OLD_CODE = f"{_FOLDER}old/"
-"""Precedes the names of the old code's notes, which a worker gets for a conversion."""
+"""Precedes the names of the old code's notes, which a worker gets to export that code's objects."""
 
 
 def outlines_in(sources: dict[str, bytes]) -> list[Any]:
@@ -49,6 +58,11 @@ def take_old_notes(sources: dict[str, bytes]) -> dict[str, bytes]:
 def is_note(file: str) -> bool:
     """Return whether a stored file is a note."""
     return file.startswith(_FOLDER)
+
+
+def is_outline(file: str) -> bool:
+    """Return whether a stored file describes classes."""
+    return file.startswith(OUTLINES) or file == PACKAGE_OUTLINES
 
 
 def read(sources: dict[str, bytes], note: str) -> dict[str, Any]:

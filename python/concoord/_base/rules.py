@@ -146,6 +146,8 @@ class Rules:
     """Setting a timer raises `AttributeError` if the object lacks the method."""
     compares_constructors: bool = _since(6)
     """An upgrade refuses an incomplete rename of an attribute, and another type of container."""
+    refuses_unknown_shapes: bool = _since(6)
+    """A conversion refuses a value of an updated package if nothing tells its old fields."""
     freezes_instances: bool = _since(6)
     """The instances in the copy of an attribute refuse assignments."""
     freezes_items: bool = _since(6)

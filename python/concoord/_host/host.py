@@ -140,6 +140,7 @@ class Host:
         *,
         is_converting: bool = False,
         is_renewing: bool = False,
+        is_restoring: bool = False,
         has_stored_code: bool = False,
     ) -> None:
         """Create the host of these classes.
@@ -151,10 +152,13 @@ class Host:
         code, it exports the stored objects in place of the old worker. If it migrates the objects,
         its source files are the stored ones, so it does not run their migration hooks again.
         `code/ready_made_files.py` explains `is_renewing`. A worker whose replica `has_stored_code`
-        refuses no file for its findings, because stored data must always open.
+        refuses no file for its findings, because stored data must always open, unless the
+        `installed` code shows that the file has changed. A worker that `is_restoring` migrates
+        single objects of a backup.
         """
         self._is_converting = is_converting
         self._is_renewing = is_renewing
+        self._is_restoring = is_restoring
         self._has_stored_code = has_stored_code
         self._old_notes: dict[str, bytes] | None = None
         self._renames = renames
@@ -172,7 +176,10 @@ class Host:
         # Examine the platform before the importer of the classes is installed. That importer would
         # add a local `tzdata` package to the cluster's code.
         platform = platform_parts()
-        if self._is_converting and sources is not None:
+        stored = self._installed.sources if self._installed else sources or {}
+        versions = code_notes.read(stored, code_notes.VERSIONS)
+        if sources is not None:
+            sources.pop(code_notes.VERSIONS, None)
             self._old_notes = code_notes.take_old_notes(sources) or None
         separate = scope.Separate()
         with separate:
@@ -180,12 +187,22 @@ class Host:
                 names, sources, self._renames, self._installed, is_renewing=self._is_renewing
             )
         interfaces, fingerprint, files = code
-        if sources is None and not self._has_stored_code:
+        if sources is None and (self._installed or not self._has_stored_code):
             self._refuse_lost_state(files)
         if sources is None or self._is_converting or self._is_renewing:
             from concoord._host.migration import outlines  # most workers never need it
 
             files = outlines.renewed(self.hosted, files)
+        if any(
+            name not in files and versions.get(name, it) != it for name, it in fingerprint.items()
+        ):
+            from concoord._host.migration import changed_packages  # most workers never need it
+
+            if name := changed_packages.changed_class(
+                stored, versions, self.hosted.imported, has_same_files=sources is not None
+            ):
+                files = dict(files)
+                code_notes.write(files, code_notes.CHANGED_CLASS, {"name": name})
         self.first = Unstored(Contents(first, separate.waits), created) if names else None
         has_default = names[:1] == [default] and not self.hosted[default].is_explicit
         self.default_class = default if has_default else None
@@ -526,9 +543,11 @@ class Host:
         else:
             absent = absent_classes.stored_in(self._old_notes).get(class_name)
         # The records of a class that was absent are older than the outlines of the old code.
+        notes = absent.sources() if absent else self._old_notes
         outlined = None
-        if self._old_notes is not None and absent is None:
-            outlined = by_outline.OutlinedCode(self._old_notes)
+        if notes is not None:
+            is_replaced = self._is_converting and absent is None
+            outlined = by_outline.OutlinedCode(notes, is_replaced=is_replaced)
         classes = self.hosted.for_export(class_name, absent)
         renamed = {old: new for old, new in renamed.items() if old in classes}
         return pages.export_page(classes, page, renamed, rollback.Direction(direction), outlined)
@@ -556,7 +575,10 @@ class Host:
         """In the new worker: read the result of `export_page` from a pipe, and migrate it."""
         from concoord._host.migration import pages
 
-        return pages.migrate_page(self.hosted, pipe, upgrade, runs_hooks=not self._is_converting)
+        runs_hooks = not self._is_converting
+        return pages.migrate_page(
+            self.hosted, pipe, upgrade, runs_hooks=runs_hooks, is_restoring=self._is_restoring
+        )
 
 
 def _forget_last_call() -> None:

@@ -23,8 +23,11 @@ CONVERTING = "--converting"
 RENEWING = "--renewing"
 """The argument of a worker that renews the ready-made classes. See `code/ready_made_files.py`."""
 
+RESTORING = "--restoring"
+"""The argument of a worker that migrates single objects of a backup to a cluster's code."""
+
 STORED = "--stored"
-"""The argument of a worker whose replica has stored code. It refuses no code for its findings."""
+"""The argument of a worker whose replica has stored code. It refuses only changed files."""
 
 YOUNG_CONTAINERS_MAX = 10_000
 """Python collects garbage after 700 new containers, which takes a third of the time of a load."""
@@ -122,7 +125,7 @@ def _serve(worker: Worker) -> None:
     duration.needs_numbers = determinism.is_version_1
     duration.parse_text = parse_by_version
     arguments = sys.argv[1:]
-    options = OPTION, CONVERTING, RENEWING, STORED
+    options = OPTION, CONVERTING, RENEWING, RESTORING, STORED
     renames = Renames.parse([it for it in arguments if not it.startswith(options)])
     paths = [it.removeprefix(OPTION) for it in arguments if it.startswith(OPTION)]
     installed = Installed.read(paths[0]) if paths else None
@@ -134,6 +137,7 @@ def _serve(worker: Worker) -> None:
         installed=installed,
         is_converting=CONVERTING in arguments,
         is_renewing=RENEWING in arguments,
+        is_restoring=RESTORING in arguments,
         has_stored_code=STORED in arguments,
     )
     worker.serve(host)

@@ -516,7 +516,27 @@ fn plan_from_files(
     }
     new_code::warn_of_new_writes(&plan, old, &new, options.report());
     new.fingerprint = new.fingerprint.with_rule(rule);
+    // A switch migrates all objects by the names of their fields.
+    if let Some(class) = findings.changed_class.as_ref().filter(|_| switches(old, &new).is_empty())
+    {
+        findings.refusals.extend(patch_refusal(class, options, old, &new));
+    }
     Ok((plan, new, findings))
+}
+
+/// Returns why the `new` code can't be installed with a patch release that has changed this class. The
+/// replicas take both releases for the same, so they would not convert the objects.
+fn patch_refusal(class: &str, options: &Options, old: &Code, new: &Code) -> Option<String> {
+    let advice = if !options.events && options.cluster.folder().is_none() {
+        "Run `concoord upgrade --packages exact` while the hosts have the cluster's release. Then \
+         change the package by an upgrade, which converts the objects"
+    } else if new.fingerprint.differing(&old.fingerprint).is_empty() {
+        // The program installs nothing, and the folder is converted at its next start.
+        return None;
+    } else {
+        "Close the folder in all programs. The next `concoord.open` converts the objects"
+    };
+    Some(format!("a patch release on this host has changed the class {class}. {advice}."))
 }
 
 /// Asks the worker for the indexes of the installed classes; `None` if it can't describe them.

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use concoord_protocol::code::Sources;
-use concoord_protocol::code_notes::OUTLINES;
+use concoord_protocol::code_notes::{ABSENT_CLASSES, OUTLINES};
 use concoord_protocol::value::Value;
 use serde::Deserialize;
 
@@ -22,6 +22,16 @@ pub struct ClassForms {
     forms: HashMap<String, Option<Form>>,
     /// For each enum, the values of its members by their names. Only outlines have them.
     members: HashMap<String, HashMap<String, Value>>,
+    /// For each absent class, the forms in the code that has written its records.
+    of_absent: HashMap<String, Self>,
+}
+
+/// A part of the description of an absent class. `absent_classes.py` in the Python package defines it.
+#[derive(Deserialize)]
+struct AbsentClass {
+    /// Release 2.4 has not kept these. The values then keep the form of their pickles.
+    #[serde(default)]
+    shapes: HashMap<String, Shape>,
 }
 
 /// The description of a module. `outlines.py` in the Python package defines it.
@@ -64,7 +74,22 @@ impl ClassForms {
             let lines: Vec<_> = lines.filter(is_code).collect();
             all.read(&module.replace('/', "."), &lines, 0);
         }
+        let note = sources.get(ABSENT_CLASSES).and_then(|text| text.strip_prefix(b"# "));
+        let absent: HashMap<String, AbsentClass> =
+            serde_json::from_slice(note.unwrap_or_default()).unwrap_or_default();
+        for (hosted, AbsentClass { shapes }) in absent {
+            let forms = all.of_absent.entry(hosted).or_default();
+            for (class, shape) in shapes {
+                forms.add_shape(class, shape);
+            }
+        }
         all
+    }
+
+    /// Returns the forms with which the records of a hosted class were written.
+    #[must_use]
+    pub fn for_records_of(&self, hosted: &str) -> &Self {
+        self.of_absent.get(hosted).unwrap_or(self)
     }
 
     /// Like [`ClassForms::of`], but also reads the [outlines](OUTLINES), which a cluster stores from

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use concoord_core::format::durable::Snapshot;
 use concoord_protocol::code::Code;
-use concoord_protocol::fingerprint::RULE;
+use concoord_protocol::package_rule::PackageRule;
 
 use crate::hosting::local_code::{BackupError, OldFields, migrate_snapshot};
 use crate::hosting::next_code::{self, Installed};
@@ -156,7 +156,7 @@ impl Conversion {
         for Target { files, code } in targets {
             // The old code may still import, but then with other packages, whose classes may have other
             // fields. The outlines tell the fields with which the objects were written.
-            let is_outlined = stored.has_outlines_for(&code);
+            let is_outlined = matching == FieldMatching::ByName && stored.has_outlines_for(&code);
             let fields = if is_outlined { OldFields::FromOutlines } else { matching.into() };
             let mut object = object.clone();
             if files == Files::Stored {
@@ -164,8 +164,8 @@ impl Conversion {
                 object.worker = object.worker.for_conversion();
             }
             let code = Arc::new(code);
-            let migrated =
-                migrate_snapshot(snapshot.clone(), Arc::clone(&code), fields, &object, store);
+            let target = (Arc::clone(&code), PackageRule::Exact);
+            let migrated = migrate_snapshot(snapshot.clone(), target, fields, &object, store);
             match migrated.await {
                 Ok(snapshot) => {
                     if files == Files::Present {
@@ -187,12 +187,13 @@ impl Conversion {
 fn differences(old: &Code, new: &Code) -> String {
     const NAMED_MAX: usize = 4;
     let mut names = Vec::new();
-    for name in old.fingerprint.differing(&new.fingerprint) {
-        match new.fingerprint.get(name) {
+    let [old, new] = [old, new].map(|code| code.fingerprint.with_rule(PackageRule::Exact));
+    for name in old.differing(&new) {
+        match new.get(name) {
             Some(version) if version.starts_with("sha256 ") => {
                 names.push(format!("the present {name}"));
             }
-            Some(_) if name.starts_with("class ") || name == RULE => {}
+            Some(_) if name.starts_with("class ") => {}
             Some(version) => names.push(format!("{name} {version}")),
             None => {}
         }

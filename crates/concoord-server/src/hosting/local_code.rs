@@ -5,6 +5,7 @@
 
 pub(crate) mod backup_error;
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -20,6 +21,8 @@ pub(crate) use self::backup_error::BackupError;
 use self::backup_error::or_by_position;
 use crate::hosting::migration::{Migrator, Old};
 use crate::hosting::monitor::Monitor;
+use crate::hosting::next_code::{self, Installed};
+use crate::hosting::package_changes::{with_exact_rule, with_versions};
 use crate::hosting::record_service::WorkerTables;
 use crate::hosting::worker::{LoadError, MigratedProcess, Worker};
 use crate::node::config::{Backup, FieldMatching, ObjectSpec, WorkerSpec};
@@ -125,6 +128,28 @@ pub(crate) fn add_classes_of(backup: &Backup, object: &mut ObjectSpec) -> Result
     Ok(())
 }
 
+/// Makes the checks of an upgrade for the classes of `-o`, which are to replace the code `saved` of a
+/// backup. Files that the backup has, too, pass in any case.
+pub(crate) async fn check_successor(
+    saved: &Code,
+    local: &Code,
+    spec: &WorkerSpec,
+) -> Result<(), BackupError> {
+    if local.python_files() == saved.python_files() && local.classes() == saved.classes() {
+        return Ok(());
+    }
+    let renamed = &BTreeMap::new();
+    let installed = Installed { code: saved, renamed, indexes: None, keeps_missing: false };
+    let (_, findings) = next_code::inspect(spec, &installed).await?;
+    if !findings.refusals.is_empty() {
+        return Err(LoadError(findings.refusals.join("\n")).into());
+    }
+    for warning in findings.edited_migrations.iter().chain(&findings.dropped_constraints) {
+        tracing::warn!("{warning}");
+    }
+    Ok(())
+}
+
 /// Where a migration of stored objects finds the names of their fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OldFields {
@@ -154,18 +179,23 @@ pub(crate) fn code_for_backup(saved: &Code, local: &Code, spec: &WorkerSpec) -> 
 }
 
 /// Returns a snapshot after its migration to `code`, unless it has that code already. The tables of the
-/// snapshot are in the store, and the migrated ones are drafts beside them.
+/// snapshot are in the store, and the migrated ones are drafts beside them. With the exact `rule`, another
+/// patch release of a package causes a migration, too.
 pub(crate) async fn migrate_snapshot(
     mut snapshot: Snapshot,
-    code: Arc<Code>,
+    (code, rule): (Arc<Code>, PackageRule),
     fields: OldFields,
     object: &ObjectSpec,
     store: &SharedStore,
 ) -> Result<Snapshot, BackupError> {
     let saved = snapshot.summary()?.code;
-    if code.fingerprint.differing(&saved.fingerprint).is_empty()
-        && code.classes() == saved.classes()
-    {
+    let (old, new) = match rule {
+        PackageRule::Exact => (with_exact_rule(&saved), with_exact_rule(&code)),
+        PackageRule::Patch => (Code::clone(&saved), Code::clone(&code)),
+    };
+    let is_same = new.fingerprint.differing(&old.fingerprint).is_empty()
+        && code.fingerprint.package_rule() == saved.fingerprint.package_rule();
+    if is_same && code.classes() == saved.classes() {
         return Ok(snapshot);
     }
     tracing::info!("migrating the backup to the code on this host");
@@ -175,7 +205,7 @@ pub(crate) async fn migrate_snapshot(
             let (tables, version) = (view.tables().clone(), snapshot.version());
             // A view would keep the store from reusing space.
             drop(view);
-            let classes = migration.changes.migrated_classes(&saved, &migration.code);
+            let classes = migration.changes.migrated_classes(&old, &new);
             let tables = migrate_tables(
                 (store, tables),
                 &classes,
@@ -214,6 +244,7 @@ pub async fn migrate_drafts(
     let (mut shared, classes) = (SharedStore::detached(), Vec::from_iter(tables.keys().cloned()));
     shared.store = store;
     let (version, fields) = (Versions::SUPPORTED.max, OldFields::FromOldCode);
+    let spec = &spec.for_restored_objects();
     match migrate_tables((&shared, tables), &classes, saved, migration, version, fields, spec).await
     {
         Err(BackupError::Migration(error) | BackupError::OwnCode(error)) => Err(error),
@@ -294,8 +325,19 @@ async fn start_exporter(
     // The outlines describe the classes under their old names, which new code may lack after a rename.
     let has_outlines = saved.has_outlines() && migration.changes.renamed.is_empty();
     let are_outlines_enough = has_outlines && saved.has_outlines_for(new);
+    // With the old versions, the exporter refuses the values whose old fields nothing tells.
+    let described =
+        if fields == OldFields::Unknown { Code::clone(saved) } else { with_versions(saved) };
     if fields == OldFields::FromOldCode {
-        let own = MigratedProcess::exporter(spec, Arc::clone(saved), tables.clone()).await;
+        if spec.commands.len() > 1
+            && let Ok(exact) =
+                MigratedProcess::start(spec, with_exact_rule(saved).into(), tables.clone()).await
+        {
+            return Ok(exact);
+        }
+        // The old code may import other releases of its packages, so it needs its own outlines.
+        let code = Arc::new(saved.with_notes_of(&described));
+        let own = MigratedProcess::exporter(spec, code, tables.clone()).await;
         if (own.is_ok() || !are_outlines_enough)
             && let Some(process) = or_by_position(own, saved, new)?
         {
@@ -303,7 +345,7 @@ async fn start_exporter(
         }
     }
     if has_outlines {
-        let code = Arc::new(new.with_notes_of(saved));
+        let code = Arc::new(new.with_notes_of(&described));
         return Ok(MigratedProcess::exporter(&spec.for_conversion(), code, tables.clone()).await?);
     }
     // The new code exports the objects, and so assigns the stored values to its own fields by position.

@@ -14,6 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use tempfile::NamedTempFile;
 
+use crate::hosting::package_changes::{take_changed_class, with_versions};
 use crate::hosting::worker::{LoadError, Worker};
 use crate::node::config::WorkerSpec;
 
@@ -44,6 +45,9 @@ pub struct Findings {
     pub edited_migrations: Vec<String>,
     /// The unique indexes and the references that the new code lacks.
     pub dropped_constraints: Vec<String>,
+    /// A class that a package of this host defines differently than the installed code's release did.
+    #[serde(skip)]
+    pub changed_class: Option<String>,
     /// All other warnings.
     #[serde(default)]
     pub warnings: Vec<String>,
@@ -72,6 +76,7 @@ pub async fn inspect(
         serde_json::from_slice(note.strip_prefix(b"# ").unwrap_or_default())
             .map_err(|_| LoadError("that Python has another release of ConCoord".into()))?;
     findings.warnings.extend(warnings);
+    findings.changed_class = take_changed_class(&mut code);
     Ok((code, findings))
 }
 
@@ -81,9 +86,10 @@ impl Installed<'_> {
             let methods = interface.methods.iter().map(|it| (&it.name, it.read_only));
             (&interface.class, BTreeMap::from_iter(methods))
         });
+        let sources = with_versions(self.code).sources;
         // A source file may have any encoding, so each byte becomes one character.
-        let sources = self.code.sources.iter();
         let sources = sources
+            .iter()
             .map(|(file, text)| (file, String::from_iter(text.iter().copied().map(char::from))));
         let description = json!({
             "methods": BTreeMap::from_iter(methods),

@@ -251,8 +251,18 @@ impl WorkerSpec {
         spec
     }
 
+    /// Returns the specification of a worker that migrates single objects of a backup to a cluster's code.
+    pub(crate) fn for_restored_objects(&self) -> Self {
+        let mut spec = self.clone();
+        for command in &mut spec.commands {
+            command.push("--restoring".into());
+        }
+        spec
+    }
+
     /// Tells the worker that the code is already stored, in a data folder or a backup. It then refuses no
-    /// file of this host for a finding of `concoord check`, because stored data must always open.
+    /// file of this host for a finding of `concoord check`, because stored data must always open. A worker
+    /// that can [compare](crate::hosting::next_code) the files with that code still refuses changed ones.
     pub fn accept_stored_code(&mut self) {
         for command in &mut self.commands {
             command.push("--stored".into());

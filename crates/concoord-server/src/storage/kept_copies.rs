@@ -145,7 +145,7 @@ impl KeptCopies {
     }
 
     /// Returns the paths of the existing copies, the newest first.
-    fn list(&self) -> Vec<PathBuf> {
+    pub(crate) fn list(&self) -> Vec<PathBuf> {
         let numbers = self.numbers().unwrap_or_default();
         numbers.into_iter().rev().map(|number| self.path_of(number)).collect()
     }

@@ -5,8 +5,9 @@ records untouched, and stores a description of the class in a note of the new co
 host a *placeholder* class with the same methods and indexes. No record can be loaded for the
 placeholder, so the rules for unloadable objects apply: calls raise an error, and timers wait.
 
-The description has the source files with which the records were written. When the class returns,
-the old worker exports the records with these files, and they migrate as in any other upgrade.
+The description has the source files with which the records were written, and their outlines. When
+the class returns, the old worker exports the records with these, and they migrate as in any other
+upgrade.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Container
 
     from concoord._host.code.installed import IndexDescription, Installed
+    from concoord._host.migration.shapes import Shape
 
 
 class AbsentClass(NamedTuple):
@@ -35,9 +37,14 @@ class AbsentClass(NamedTuple):
     """The names of the methods, and whether each one is read-only."""
     indexes: dict[str, IndexDescription]
     packed_sources: str
+    shapes: dict[str, Shape] | None = None
+    """The classes of that code whose pickles lack names, for exports and SQL."""
 
     def sources(self) -> dict[str, bytes]:
-        """Return the source files of the last code that had the class."""
+        """Return the source files of the last code that had the class.
+
+        Its outlines and its versions are among them, unless release 2.4 has described the class.
+        """
         texts = json.loads(zlib.decompress(binascii.a2b_base64(self.packed_sources)))
         return {file: text.encode("latin-1") for file, text in texts.items()}
 
@@ -82,7 +89,7 @@ def stored_in(sources: dict[str, bytes]) -> dict[str, AbsentClass]:
 
 def store(sources: dict[str, bytes], classes: dict[str, AbsentClass]) -> None:
     """Add the note about these absent classes to the source files of new code."""
-    note = {name: absent._asdict() for name, absent in classes.items()}
+    note = {name: it._asdict() | {"shapes": it.shapes or {}} for name, it in classes.items()}
     code_notes.write(sources, code_notes.ABSENT_CLASSES, note)
 
 
@@ -100,6 +107,12 @@ def describe(installed: Installed, name: str) -> AbsentClass:
         },
         indexes=(installed.indexes or {}).get(name, {}),
         packed_sources=_packed(installed.sources),
+        shapes={
+            f"{outline['module']}.{class_name}": shape
+            for outline in code_notes.outlines_in(installed.sources)
+            for class_name, shape in outline["shapes"].items()
+            if shape["form"] not in {"ATTRIBUTES", "MODEL"}
+        },
     )
     indexes = {key: _with_present_parent(it, installed) for key, it in absent.indexes.items()}
     return absent._replace(indexes=indexes)
@@ -126,9 +139,11 @@ def _with_present_parent(index: IndexDescription, installed: Installed) -> Index
 
 
 def _packed(sources: dict[str, bytes]) -> str:
-    texts = {
-        file: text.decode("latin-1")
-        for file, text in sources.items()
-        if not code_notes.is_note(file) and not file.startswith("concoord/object/")
-    }
+    texts = {file: text.decode("latin-1") for file, text in sources.items() if _is_kept(file)}
     return binascii.b2a_base64(zlib.compress(json.dumps(texts).encode())).decode()
+
+
+def _is_kept(file: str) -> bool:
+    if code_notes.is_note(file):
+        return code_notes.is_outline(file) or file == code_notes.VERSIONS
+    return not file.startswith("concoord/object/")

@@ -297,6 +297,8 @@ class Classes(dict[str, HostedClass]):
     """The classes by their names."""
 
     _importer: Importer
+    imported: dict[str, ModuleType]
+    """The modules of the user and of packages that `load` has imported."""
 
     def load(
         self,
@@ -340,7 +342,7 @@ class Classes(dict[str, HostedClass]):
         self.resolve_references()
         classes = list(self.values())
         lazy.load(importer.sources, {it.__name__ for it in self.modules()}, is_new=sources is None)
-        modules = imported_since(before)
+        modules = self.imported = imported_since(before)
         found = {name for module in modules.values() for name in references(module)}
         # Add the modules of the classes, since `modules` lacks the examples in `concoord.object`.
         find_only_in(found.union(modules, (name.rpartition(".")[0] for name in self)))

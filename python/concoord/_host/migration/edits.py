@@ -73,17 +73,25 @@ class Edit:
     """The difference between a class before the upgrade and the class that this worker has."""
 
     def __init__(
-        self, earlier: Earlier, hosted: HostedClass, direction: Direction, *, is_edited: bool = True
+        self,
+        earlier: Earlier,
+        hosted: HostedClass,
+        direction: Direction,
+        *,
+        is_edited: bool = True,
+        is_restoring: bool = False,
     ) -> None:
         """Compare the two classes. A rollback runs no migration, and adds no attribute.
 
         `is_edited` is false if the stored code is converted to another Python or other packages.
+        `is_restoring` is true if objects of a backup join those of a cluster, which keeps its code.
         """
         if hosted.absent:
             raise MigrationError(str(absence_error(hosted.name)))
         self._earlier = earlier
         self._hosted = hosted
         self._direction = direction
+        self._subject = "the backup's objects" if is_restoring else "existing objects"
         is_forward = direction.runs_migrations
         self._migrations = hosted.migrations if is_forward else {}
         self._new_numbers = sorted(self._migrations.keys() - earlier.numbers)
@@ -100,6 +108,8 @@ class Edit:
         is_installation = is_edited and is_forward and direction is not Direction.RENEWAL
         if is_installation and rules.current.compares_constructors:
             self._compare_constructors()
+        if is_restoring or (is_installation and rules.current.compares_constructors):
+            self._compare_containers()
 
     def _compare_constructors(self) -> None:
         cls = self._hosted.cls
@@ -109,10 +119,13 @@ class Edit:
         # `by_name.py` checks the declared fields, and a property stores nothing under its own name.
         gained = _removed(new, old).difference(fields_of(cls) or ())
         self._gained |= {it for it in gained if not _is_property(cls, it)}
+
+    def _compare_containers(self) -> None:
+        old = self._earlier
         if old.containers is not None:
             self._retyped = {
                 name: container
-                for name, container in containers_of(cls).items()
+                for name, container in containers_of(self._hosted.cls).items()
                 if (name in old.all_attributes or name in old.containers)
                 and old.containers.get(name) != container.__name__
             }
@@ -195,7 +208,7 @@ class Edit:
             left = [it for it in left if it in still_used]
         if lacked and left:
             raise MigrationError(
-                f"existing objects of {type(instance).__name__} lack the attribute '{lacked[0]}', "
+                f"{self._subject} of {type(instance).__name__} lack the attribute '{lacked[0]}', "
                 f"and have '{left[0]}', which the class no longer sets in a new object. If that is "
                 "its old name, move the value in a method with @concoord.migration. Otherwise "
                 f"set '{lacked[0]}' there"
@@ -210,12 +223,14 @@ class Edit:
             value = getattr(instance, name) if _stores(instance, name) else None
             if not isinstance(value, CONTAINERS) or container.fits(value):
                 continue
-            if isinstance(value, SortedDict):
+            if not self._direction.runs_migrations:
+                advice = "a rollback runs no migration, so use a backup from before that change"
+            elif isinstance(value, SortedDict):
                 advice = "a migration can't read its items, so use another attribute for that"
             else:
                 advice = "convert it in a method with @concoord.migration"
             raise MigrationError(
-                f"existing objects of {type(instance).__name__} have a {type(value).__name__} in "
+                f"{self._subject} of {type(instance).__name__} have a {type(value).__name__} in "
                 f"the attribute '{name}', but new objects get a {container.__name__}: {advice}"
             )
 

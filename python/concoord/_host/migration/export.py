@@ -21,8 +21,8 @@ from concoord._host.migration.by_name import (
     load_state,
     load_tuple,
 )
-from concoord._host.migration.outlines import form_of, has_own_format
 from concoord._host.migration.rollback import Direction, load_renamed, with_defaults
+from concoord._host.migration.shapes import form_of, has_own_format
 from concoord._host.runtime.determinism import stores_functions
 from concoord._host.state import functions, pickling, sentinels
 from concoord._values import former_names

@@ -144,27 +144,32 @@ def export_page(
 ) -> bytes:
     """Load a page of records with the old code, and pickle it for the worker with the new code.
 
-    In a conversion, `classes` are the new code, and `outlined` stands in for the old code.
+    In a conversion, `classes` are the new code, and `outlined` stands in for the old code. For a
+    backup or an absent class, they are the old code, and `outlined` stands in for its packages.
     """
     class_name = page["class_name"]
     hosted = classes[class_name]
     export = Export({classes[old].cls: new for old, new in renamed.items()}, direction)
 
-    earlier = outlined.earlier(class_name) if outlined else Earlier.of(hosted)
+    earlier = outlined.earlier(hosted) if outlined else Earlier.of(hosted)
 
-    def exported_by_outline(old: OutlinedCode, name: str, record: StoredRecord) -> _Exported:
-        # The new class's snapshot hooks must not see the old state, so the record stays a tuple.
-        value = old.loads(record["value"], f"the {hosted.cls.__name__} object {name!r:.200}")
+    def exported_by_outline(old: OutlinedCode, value: Any, record: StoredRecord) -> _Exported:
+        # Snapshot hooks must not see an old state or placeholders, so the record stays a tuple.
         instance, _waits, _sessions_seen, *extra_records = value
-        lacked = old.lacked_attributes(class_name, instance)
+        lacked = old.lacked_attributes(hosted, instance)
         number = extra_records[0].get("migration", 0) if extra_records else 0
         return _Exported(record["version"], export.dumps_record(value), lacked, number)
 
     def exported(name: str, record: StoredRecord) -> _Exported:
         with determinism.Apart(), Separate(name):
             if outlined:
-                return exported_by_outline(outlined, name, record)
-            contents = hosted.format.from_value(name, pickle.loads(record["value"]))  # noqa: S301 - a replica wrote this pickle, not a client
+                what = f"the {hosted.cls.__name__} object {name!r:.200}"
+                value, has_placeholders = outlined.loads(record["value"], what)
+                if has_placeholders or outlined.is_replaced:
+                    return exported_by_outline(outlined, value, record)
+            else:
+                value = pickle.loads(record["value"])  # noqa: S301 - a replica wrote this pickle, not a client
+            contents = hosted.format.from_value(name, value)
             pickled = export.dumps_record(hosted.format.to_value(contents))
             lacked: set[Any] = lacked_attributes(contents.instance)
             if contents.waits:
@@ -179,7 +184,7 @@ def export_page(
             pickled = item["record"]["value"]
             if outlined:
                 owner = f"the {hosted.cls.__name__} object {item['name']!r:.200}"
-                pair = outlined.loads(pickled, f"an item of {owner}")
+                pair, _ = outlined.loads(pickled, f"an item of {owner}")
             else:
                 pair = pickle.loads(pickled)  # noqa: S301 - a replica wrote this pickle, not a client
             return item["record"]["version"], item["attribute"].decode(), export.dumps_record(pair)
@@ -193,14 +198,16 @@ def export_page(
 
 
 def migrate_page(
-    classes: Classes, pipe: int, upgrade: Upgrade, *, runs_hooks: bool
+    classes: Classes, pipe: int, upgrade: Upgrade, *, runs_hooks: bool, is_restoring: bool
 ) -> MigratedPage:
     """Read the result of `export_page` from a pipe, and migrate its objects and items."""
     with open_pipe(pipe) as file:
         page, definitions, direction, earlier = pickle.load(file)  # noqa: S301 - a worker of this replica wrote this pickle
     class_name, header, objects, items, is_last = page
     classes.check_version()
-    edit = Edit(earlier, classes[class_name], direction, is_edited=runs_hooks)
+    edit = Edit(
+        earlier, classes[class_name], direction, is_edited=runs_hooks, is_restoring=is_restoring
+    )
     edit.check_numbers()
     if edit.irreversible and objects:
         raise MigrationError(

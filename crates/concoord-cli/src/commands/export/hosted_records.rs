@@ -70,7 +70,7 @@ fn items(
             let name = ObjectName { class: class.into(), name: key.name.into() };
             let pickle = Pickle::read(&value).map_err(ExportError::Read)?;
             let [key, value] = *pickle.items(pickle.root()) else { return Err(unknown_form()) };
-            let mut tree = Tree::new(&pickle, &lines.class_forms);
+            let mut tree = Tree::new(&pickle, lines.class_forms.for_records_of(class));
             let [key, value] = [key, value].map(|it| Some(tree.value(it)));
             let references =
                 Some(tree.into_references()).filter(|it| !it.is_empty()).map(Value::List);
@@ -123,7 +123,7 @@ fn object(
     timers: &[Id],
     lines: &mut Lines<'_>,
 ) -> Result<(), ExportError> {
-    let mut tree = Tree::new(pickle, &lines.class_forms);
+    let mut tree = Tree::new(pickle, lines.class_forms.for_records_of(&name.class));
     // A tuple contains the result of `__concoord_snapshot__`.
     let state = tree.state(pickle.single(state).unwrap_or(state));
     let timers = timers.iter().map(|timer| {

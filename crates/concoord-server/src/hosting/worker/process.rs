@@ -28,6 +28,7 @@ use tokio::time::timeout;
 
 use super::output::{Tail, log};
 use super::state_pipes::{self, StatePipes};
+use crate::hosting::package_changes::{take_changed_class, with_versions};
 use crate::hosting::python_process;
 use crate::hosting::record_service::{SocketGuard, WorkerTables};
 use crate::net::connection::{ReadError, Reader};
@@ -49,6 +50,8 @@ pub(super) struct Mismatch {
     pub(super) reasons: String,
     /// Whether one of the Pythons only has other patch releases of packages.
     differs_by_patches: bool,
+    /// Whether such a patch release has changed a class, so that it might misread stored values.
+    changes_class: bool,
 }
 
 impl Mismatch {
@@ -56,7 +59,11 @@ impl Mismatch {
         let mut text = self.reasons;
         text += "\nIf a version or package is missing, install it, or name a Python that has it with \
                  --python.";
-        if self.differs_by_patches {
+        if self.changes_class {
+            text += "\nTo use a patch release that changes a class, go back to the needed version, and \
+                     run `concoord upgrade --packages exact`. Then change the package by an upgrade, \
+                     which converts the objects.";
+        } else if self.differs_by_patches {
             text += "\nA cluster accepts other patch releases after an upgrade with `--packages patch`.";
         }
         LoadError(text)
@@ -108,8 +115,9 @@ impl Process {
         Ok((process, code))
     }
 
-    /// Starts the first Python that has the version and the packages which this code needs. If there is
-    /// none, the error advises the operator of a replica.
+    /// Starts the first Python that has the version and the packages which this code needs. Another patch
+    /// release counts only if it has the same classes. If there is no such Python, the error advises the
+    /// operator of a replica.
     pub(super) async fn start(
         spec: &WorkerSpec,
         code: &Code,
@@ -130,8 +138,9 @@ impl Process {
         let needed = &code.fingerprint;
         let mut reasons = Vec::new();
         let mut differs_by_patches = false;
+        let mut changes_class = false;
         for command in &spec.commands {
-            let sources = Some(code.sources.clone());
+            let sources = Some(with_versions(code).sources);
             let reason = match start(
                 command,
                 (code.classes(), sources),
@@ -141,19 +150,34 @@ impl Process {
             )
             .await
             {
-                Ok((process, Code { fingerprint, .. })) => {
-                    let found = fingerprint.with_rule(needed.package_rule());
-                    differs_by_patches |= found.matches_by(PackageRule::Patch, needed);
-                    match found.difference("found", needed, "needed") {
-                        None => return Ok(process),
-                        Some(difference) => difference.to_string(),
+                Ok((process, mut loaded)) => {
+                    let is_patch = loaded.fingerprint.matches_by(PackageRule::Patch, needed);
+                    let changed_class = take_changed_class(&mut loaded).filter(|_| is_patch);
+                    let rule = if changed_class.is_some() {
+                        PackageRule::Exact
+                    } else {
+                        needed.package_rule()
+                    };
+                    let found = loaded.fingerprint.with_rule(rule);
+                    let wanted = needed.with_rule(rule);
+                    let Some(difference) = found.difference("found", &wanted, "needed") else {
+                        return Ok(process);
+                    };
+                    if let Some(class) = changed_class {
+                        changes_class |= needed.package_rule() == PackageRule::Patch;
+                        format!(
+                            "{difference}, and the class {class} differs between these releases"
+                        )
+                    } else {
+                        differs_by_patches |= is_patch;
+                        difference.to_string()
                     }
                 }
                 Err(LoadError(reason)) => reason,
             };
             reasons.push(format!("{} can't run the code: {reason}", program(command)));
         }
-        Err(Mismatch { reasons: reasons.join("\n"), differs_by_patches })
+        Err(Mismatch { reasons: reasons.join("\n"), differs_by_patches, changes_class })
     }
 
     /// Returns a state of this code as [`ToWorker::Export`] writes it. Uses the first Python that

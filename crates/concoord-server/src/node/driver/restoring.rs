@@ -6,12 +6,13 @@ use std::sync::Arc;
 use concoord_core::format::durable::{Content, Recovered, Snapshot};
 use concoord_core::replica::LogTail;
 use concoord_protocol::code::Code;
+use concoord_protocol::package_rule::PackageRule;
 use concoord_protocol::quota::PerQuota;
 use concoord_protocol::view::ClusterId;
 use tokio::task::spawn_blocking;
 
 use crate::hosting::conversion::{Conversion, ConversionError};
-use crate::hosting::local_code::{BackupError, code_for_backup, migrate_snapshot};
+use crate::hosting::local_code::{BackupError, check_successor, code_for_backup, migrate_snapshot};
 use crate::hosting::worker::Worker;
 use crate::node::config::{Backup, ReplicaConfig};
 use crate::node::inbox::Inbox;
@@ -36,8 +37,8 @@ pub(super) struct Restoring {
 }
 
 enum Plan {
-    /// Migrate the objects to this code, unless the backup has it already.
-    Migrate(Code),
+    /// Migrate the objects to this code, unless the backup has it already by this rule.
+    Migrate(Code, PackageRule),
     /// The backup's code does not run here.
     Convert(Conversion),
 }
@@ -66,15 +67,29 @@ impl Restoring {
         let saved = backup.snapshot.summary().map_err(stopped)?.code;
         let spec = &config.object.worker;
         let code = code_for_backup(&saved, local, spec);
-        let mut plan = Plan::Migrate(code.clone());
-        if local.is_empty() && !saved.is_empty() {
+        let runs_here = async |code: Code| {
             let class = &config.object.class;
-            let tried =
-                Worker::from_stored_code(spec.clone(), code.into(), class, Inbox::default());
-            if tried.await.is_err() {
-                let planned = Conversion::plan(saved, spec, true).await;
-                plan = Plan::Convert(planned.map_err(|error| stopped(refusal(&error)))?);
+            Worker::from_stored_code(spec.clone(), code.into(), class, Inbox::default())
+                .await
+                .is_ok()
+        };
+        let mut plan = Plan::Migrate(code.clone(), PackageRule::Patch);
+        if !local.is_empty() {
+            // The files of `-o` are the stored code of a backup that has none.
+            if backup.classes_without_code.is_empty() {
+                check_successor(&saved, local, spec).await.map_err(stopped)?;
             }
+            // Another patch release needs a migration if it has changed a class.
+            let fingerprint = saved.fingerprint.with_rule(PackageRule::Patch);
+            if !saved.is_empty()
+                && !saved.fingerprint.matches_by(PackageRule::Exact, &local.fingerprint)
+                && !runs_here(Code { fingerprint, ..Code::clone(&saved) }).await
+            {
+                plan = Plan::Migrate(code, PackageRule::Exact);
+            }
+        } else if !saved.is_empty() && !runs_here(code).await {
+            let planned = Conversion::plan(saved, spec, true).await;
+            plan = Plan::Convert(planned.map_err(|error| stopped(refusal(&error)))?);
         }
         let aside = match &config.data_dir {
             Some(folder) if backup.replace => make_room(folder)?,
@@ -144,9 +159,9 @@ async fn import(
             tracing::warn!("converted the objects of the backup to {}", converted.target);
             Ok(converted.snapshot)
         }
-        Plan::Migrate(code) => {
-            let code = Arc::new(code);
-            match migrate_snapshot(snapshot, code, fields.into(), &config.object, store).await {
+        Plan::Migrate(code, rule) => {
+            let target = (Arc::new(code), rule);
+            match migrate_snapshot(snapshot, target, fields.into(), &config.object, store).await {
                 Err(BackupError::Migration(error)) if !classes_without_code.is_empty() => {
                     Err(BackupError::WithoutCode(error).to_string())
                 }

@@ -151,6 +151,19 @@ impl OpenedFolder<'_> {
              `concoord.open(folder, module)`, which converts the objects to the present files."
                 .into()
         };
-        RunError::Stopped(format!("{}\nThe folder is unchanged. {advice}", error.reason()))
+        let copies = KeptCopies::before_conversions_in(&self.storage.path().join(OPEN_FOLDER));
+        let way_back = copies.list().first().map(|backup| {
+            format!(
+                "\nIf you have taken back an update of a package, you can install it again. Or \
+                 `concoord restore {} -b {folder} --replace` returns to the data before the last \
+                 conversion, and gives up all writes since then.",
+                shell_word(backup)
+            )
+        });
+        RunError::Stopped(format!(
+            "{}\nThe folder is unchanged. {advice}{}",
+            error.reason(),
+            way_back.unwrap_or_default()
+        ))
     }
 }

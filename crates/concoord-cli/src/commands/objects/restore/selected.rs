@@ -82,14 +82,18 @@ impl Selected {
                 &spec,
             ));
             let advice = if direction == Direction::Forward {
-                "\nIf the cluster has older code than the backup, add --rollback."
+                "\nIf the objects lack a migration, add it, run `concoord upgrade`, and restore them \
+                 again. If the cluster has older code than the backup, add --rollback."
             } else {
                 ""
             };
             tables = migrated.map_err(|error| {
                 Failure::new(
                     Exit::Object,
-                    format!("the objects can't be migrated: {error}{advice}"),
+                    format!(
+                        "the objects can't be migrated: {error}\nNothing was restored. `concoord \
+                         export --backup` shows what the objects held.{advice}"
+                    ),
                 )
             })?;
         }
