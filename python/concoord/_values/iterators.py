@@ -16,6 +16,7 @@ from typing import Any
 
 from concoord._base import rules
 from concoord._concoord import encode_within
+from concoord._values.iterator_items import Items as Items
 from concoord._values.lazy_dicts import LAZY_DICTS
 from concoord.exception import ResultTooLargeError, TooLargeError
 
@@ -34,18 +35,6 @@ PICKLED_BYTES_MAX = 64 << 20
 MAPPING_VIEWS = (types.MappingProxyType,)
 BUILT_IN_VIEWS: tuple[type[Any], ...] = (type({}.keys()), type({}.values()), type({}.items()))
 VIEWS: tuple[type[Any], ...] = (*BUILT_IN_VIEWS, collections.abc.MappingView)
-
-
-class Items(list[Any]):
-    """What a caller gets in place of an iterator: a list of the items that also supports `next`."""
-
-    __slots__ = ()
-
-    def __next__(self) -> Any:
-        """Remove the first item, and return it."""
-        if not self:
-            raise StopIteration
-        return self.pop(0)
 
 
 class Substitute:
