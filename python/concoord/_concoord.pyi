@@ -52,7 +52,6 @@ __all__ = [
     "decode_event",
     "descendants_of_thread",
     "encode",
-    "encode_quietly",
     "encode_to_store",
     "encode_within",
     "fail_clients_of_folder",
@@ -602,14 +601,11 @@ def encode(value: Any, /) -> bytes:
         TypeError: The value can't be sent.
     """
 
-def encode_quietly(value: Any, /) -> bytes:
-    """As `encode`, without its warning of a time that loses the name of its zone."""
-
 def encode_within(value: Any, bytes_max: int, /) -> bytes | None:
     """Return what `encode` does, or `None` as soon as that exceeds the limit."""
 
 def encode_to_store(value: Any, bytes_max: int, /) -> bytes | None:
-    """As `encode_within`, with a warning if a time loses the name of its zone."""
+    """As `encode_within`, for a job or an event. The two differ only before cluster version 6."""
 
 def basic_size(value: Any, bytes_max: int, /) -> int | None:
     """Return the size of an encoding without common values, or `None` if it exceeds the limit."""

@@ -98,6 +98,9 @@ class Post:
     def refuse(self, value):
         raise ValueError(value)
 
+    def encoded(self, value):
+        return concoord.encode(value)
+
     def announce(self, value):
         concoord.emit(value)
 

@@ -239,11 +239,11 @@ print(*sys.modules.keys() - before)
     assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == []
 
 
-def test_present_code_takes_only_durations_signatures_and_operators_from_old_versions() -> None:
+def test_present_code_takes_only_a_few_modules_from_old_versions() -> None:
     old = "concoord._host.old_versions."
     used = (used for name, used in all_imports().items() if not name.startswith(old))
     taken = {it.removeprefix(old) for it in set().union(*used) if it.startswith(old)}
-    assert taken == {"durations", "version4_signatures", "version5_operators"}
+    assert taken == {"durations", "version4_signatures", "version5_operators", "version5_zones"}
 
 
 @pytest.mark.heavy

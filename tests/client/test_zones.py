@@ -1,9 +1,8 @@
-"""A `datetime` keeps its time zone when it is sent. Older clients get only its UTC offset."""
+"""A `datetime` keeps its time zone when it is sent. JSON has only its UTC offset."""
 
 import contextlib
 import datetime as dt
 import json
-import warnings
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -14,7 +13,6 @@ from support.frames import WorkerProcess
 
 import concoord
 from concoord import standin
-from concoord.exception import ConcoordWarning
 from concoord.proxy import AtomicReference, Map, PriorityQueue, Queue
 
 BERLIN = ZoneInfo("Europe/Berlin")
@@ -54,20 +52,10 @@ def test_method_computes_in_the_zone_of_its_argument(post):
 
 @pytest.mark.parametrize("fold", [0, 1])
 @pytest.mark.parametrize("day", [dt.date(2026, 10, 25), dt.date(2027, 3, 28)])
-def test_repeated_or_skipped_hour_arrives_with_its_offset(post, day, fold):
+def test_repeated_or_skipped_hour_keeps_its_zone(post, day, fold):
     time = dt.datetime.combine(day, dt.time(2, 30, fold=fold), BERLIN)
-    with pytest.warns(ConcoordWarning, match="repeated or skipped hour keeps its moment"):
-        post.keep(time)
-    assert post.shown() == repr(dt.datetime.fromisoformat(time.isoformat())) == repr(post.kept())
-
-
-def test_zone_that_would_be_lost_is_refused(post):
-    zone = tz.gettz("Europe/Berlin")
-    post.keep("before")
-    for send in post.keep, concoord.encode:
-        with pytest.raises(TypeError, match=r"would lose that zone.*astimezone"):
-            send([NOON.astimezone(zone)])
-    assert post.kept() == "before"
+    post.keep(time)
+    assert post.shown() == repr(time) == repr(post.kept())
 
 
 def test_zone_of_pytz_is_sent_by_its_name_if_the_offset_is_right(post):
@@ -85,24 +73,11 @@ def test_fixed_offset_of_a_library_is_sent(post, zone):
     assert post.kept().isoformat() == NOON.astimezone(zone).isoformat()
 
 
-def test_time_of_day_warns_that_it_loses_its_zone(post):
-    with pytest.warns(ConcoordWarning, match="time without a date loses its time zone"):
+def test_time_of_day_is_refused_unless_its_offset_is_fixed(post):
+    with pytest.raises(TypeError, match="a time without a date can't be sent"):
         post.keep(dt.time(9, tzinfo=BERLIN))
-    assert post.kept().tzinfo is None
-
-
-def test_result_in_a_repeated_hour_warns_its_caller(post):
-    with pytest.warns(ConcoordWarning, match="repeated or skipped hour"):
-        time = post.next_day(dt.datetime(2026, 10, 24, 2, 30, tzinfo=BERLIN))
-    assert time.isoformat() == "2026-10-25T02:30:00+02:00"
-
-
-@pytest.mark.filterwarnings("error::concoord.exception.ConcoordWarning")
-def test_zone_that_the_client_loses_is_no_error(monkeypatch):
-    shown = []
-    monkeypatch.setattr(warnings, "showwarning", lambda warning, *_: shown.append(warning))
-    assert concoord.decode(concoord.encode(NOON)) == NOON
-    assert len(shown) == 1
+    post.keep(dt.time(9, tzinfo=ZoneInfo("UTC")))
+    assert post.kept() == dt.time(9, tzinfo=dt.UTC)
 
 
 def test_exception_keeps_the_zone(post):
@@ -111,19 +86,19 @@ def test_exception_keeps_the_zone(post):
     assert raised.value.args[0].tzinfo is BERLIN
 
 
-def test_event_warns_of_a_lost_zone_unless_that_is_utc(post, recwarn):
-    post.announce(NOON.astimezone(ZoneInfo("UTC")))
-    post.announce(FIXED)
-    assert not recwarn
-    with pytest.warns(ConcoordWarning, match="an event or concoord.encode keeps its moment"):
-        post.announce(NOON)
+def test_zone_with_other_rules_keeps_the_moment(post):
+    post.keep(spelled(f"{NOON.isoformat()}[Asia/Tokyo]"))
+    assert post.shown() == repr(NOON.astimezone(ZoneInfo("Asia/Tokyo")))
 
 
-@pytest.mark.parametrize("zone", ["Asia/Tokyo", "Mars/Olympus", "Europe", "localtime", "../UTC"])
-def test_offset_wins_over_a_zone_that_is_unknown_or_disagrees(post, zone):
-    with pytest.warns(ConcoordWarning, match="zone is unknown here, or has other rules"):
-        post.keep(spelled(f"{NOON.isoformat()}[{zone}]"))
-    assert post.shown() == repr(FIXED)
+@pytest.mark.parametrize("zone", ["Mars/Olympus", "Europe", "localtime", "../UTC"])
+def test_zone_that_the_receiver_lacks_is_refused(post, session, zone):
+    time = spelled(f"{NOON.isoformat()}[{zone}]")
+    with pytest.raises(ValueError, match="is unknown on the host"):
+        post.keep(time)
+    queue = Queue(session=session, name=zone)
+    queue.put(time)
+    assert queue.get() == time
 
 
 def test_built_in_objects_keep_zones_and_compare_without_them(session):
@@ -137,10 +112,6 @@ def test_built_in_objects_keep_zones_and_compare_without_them(session):
     times = Map(session=session)
     times.put(FIXED, NOON)
     assert times.get(NOON).tzinfo is BERLIN
-    with pytest.warns(ConcoordWarning, match="key of a Map keeps its moment"):
-        Map(session=session, name="new").put((NOON, 1), None)
-    with pytest.warns(ConcoordWarning, match="key of a Map keeps its moment"):
-        times.update({NOON: None})
     earlier = dt.datetime(2027, 3, 27, 19, tzinfo=ZoneInfo("Asia/Tokyo"))
     by_time = PriorityQueue(session=session)
     for each in NOON, earlier:
@@ -148,18 +119,28 @@ def test_built_in_objects_keep_zones_and_compare_without_them(session):
     assert repr(by_time.get()) == repr((earlier, "task"))
 
 
-def test_commands_history_and_events_have_the_offset(site, session, post, request):
+def test_history_and_events_have_the_zone_and_json_has_the_offset(site, session, post, request):
     times = Map(session=session, name="published")
     with contextlib.closing(concoord.events(times)) as events:
         times.put("noon", NOON)
-        assert repr(next(events).value) == repr(("put", "noon", FIXED))
+        assert repr(next(events).value) == repr(("put", "noon", NOON))
     post.keep(NOON)
     printed = site.ask("call", "kept", "--name", request.node.name)
     assert json.loads(printed) == {"$datetime": NOON.isoformat()}
     (record,) = concoord.history(post)
-    assert repr(record.args) == repr((FIXED,))
-    with pytest.warns(ConcoordWarning, match="concoord.encode keeps its moment"):
-        assert concoord.encode(NOON) == concoord.encode(FIXED)
+    assert repr(record.args) == repr((NOON,))
+
+
+@pytest.mark.heavy
+def test_version_5_loses_zones_with_a_warning(capfd):
+    with WorkerProcess("blog.Post", version=5) as worker:
+        repeated = worker.call("next_day", dt.datetime(2026, 10, 24, 2, 30, tzinfo=BERLIN))
+        assert repr(repeated) == repr(dt.datetime.fromisoformat("2026-10-25T02:30+02:00"))
+        assert worker.call("encoded", NOON) == concoord.encode(FIXED)
+        worker.call("keep", spelled(f"{NOON.isoformat()}[Mars/Olympus]"))
+        assert worker.call("shown") == repr(FIXED)
+    # A worker logs each warning that it adds to a reply.
+    assert capfd.readouterr().err.count("keeps its moment") == 3
 
 
 @pytest.mark.heavy

@@ -18,7 +18,7 @@ from support.waiting import until
 
 import concoord
 from concoord.aio.schedule import Schedule as AwaitedSchedule
-from concoord.exception import AccessDeniedError, ConcoordWarning, RefusedError
+from concoord.exception import AccessDeniedError, RefusedError
 from concoord.proxy.jobs import Jobs
 from concoord.proxy.schedule import Schedule
 from concoord.testing import Cluster
@@ -368,15 +368,6 @@ def test_each_of_many_rules_starts_one_job_for_each_due_time_through_crashes(cou
         rows = subprocess.check_output(command, text=True).splitlines()[1:]
         expected = [id_of(due + it * DAY, name) for name, due in first.items() for it in (0, 1)]
         assert sorted(row.split()[0] for row in rows) == sorted(expected)
-
-
-def test_time_in_a_job_or_a_rule_warns_of_its_lost_zone(jobs, schedule):
-    noon = datetime.datetime(2027, 3, 27, 12, tzinfo=ZoneInfo("Europe/Berlin"))
-    task = jobs.task(name="dated")(report)
-    with pytest.warns(ConcoordWarning, match="keeps its moment"):
-        task.start(noon)
-    with pytest.warns(ConcoordWarning, match="keeps its moment"):
-        schedule.set_rule(cron="0 9 1 * *", task=task, args=[noon])
 
 
 def test_rule_by_name_leaves_the_limit_of_its_key_to_the_task(schedule):

@@ -5,6 +5,7 @@
 
 pub mod arguments;
 pub mod interface;
+mod old_versions;
 pub mod value;
 
 use pyo3::prelude::*;
@@ -15,7 +16,6 @@ pub fn add_to(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(value::decode, module)?)?;
     module.add_function(wrap_pyfunction!(value::decode_event, module)?)?;
     module.add_function(wrap_pyfunction!(value::encode, module)?)?;
-    module.add_function(wrap_pyfunction!(value::encode_quietly, module)?)?;
     module.add_function(wrap_pyfunction!(value::encode_to_store, module)?)?;
     module.add_function(wrap_pyfunction!(value::encode_within, module)?)?;
     module.add_function(wrap_pyfunction!(value::plain_json, module)?)?;

@@ -20,7 +20,7 @@ mod unencodable;
 use bytes::Bytes;
 use concoord_json::AsPlainJson;
 use concoord_protocol::limits::{ARGUMENT_BYTES_MAX, RESULT_BYTES_MAX};
-use concoord_protocol::value::{Arguments, Collection, SizeLimit, Value};
+use concoord_protocol::value::{Arguments, Collection, SizeLimit, Value, zones};
 use concoord_protocol::version::Version;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -29,10 +29,11 @@ use pyo3::types::{PyBytes, PyDict, PyEllipsis, PyTuple, PyType};
 
 use self::common::Common;
 pub use self::decoder::Decoder;
-use self::encoder::{Encoder, SetOrder, Written, Zones};
+use self::encoder::{Encoder, SetOrder, Written};
 pub use self::raised::encode_raised;
 pub use self::sketch::{sketch, sketch_arguments};
 use self::unencodable::Unencodable;
+use crate::old_versions::OldZones;
 
 /// The limit for the encoded size of a value that is not sent to a cluster, but stays in this
 /// process.
@@ -53,28 +54,20 @@ pub enum Receiver {
     Local,
 }
 
-/// Encodes a value as CBOR, as in messages. A `datetime` keeps only the offset of its time zone,
-/// with a warning if the zone has a name.
+/// Encodes a value as CBOR, as in messages.
 #[pyfunction]
 #[pyo3(signature = (value, /))]
 pub fn encode<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyBytes>> {
-    Ok(PyBytes::new(value.py(), &encode_whole(value, Zones::OffsetWithWarning, Common::Sent)?))
+    Ok(PyBytes::new(value.py(), &encode_whole(value, OldZones::OffsetWithWarning, Common::Sent)?))
 }
 
-/// As [`encode`], but without the warning for a `datetime` that loses the name of its time zone.
-#[pyfunction]
-#[pyo3(signature = (value, /))]
-pub(crate) fn encode_quietly<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyBytes>> {
-    Ok(PyBytes::new(value.py(), &encode_whole(value, Zones::Offset, Common::Sent)?))
-}
-
-/// As [`encode`], but without the warning about time zones. Each value that older clients can't
-/// decode, such as a `deque`, also carries the error message that such a client gets instead.
+/// As [`encode`], but each value that older clients can't decode, such as a `deque`, also carries
+/// the error message that such a client gets instead.
 pub fn encode_with_errors(value: &Bound<'_, PyAny>) -> PyResult<Bytes> {
-    encode_whole(value, Zones::Offset, Common::WithError)
+    encode_whole(value, OldZones::Offset, Common::WithError)
 }
 
-fn encode_whole(value: &Bound<'_, PyAny>, zones: Zones, common: Common) -> PyResult<Bytes> {
+fn encode_whole(value: &Bound<'_, PyAny>, zones: OldZones, common: Common) -> PyResult<Bytes> {
     let encoder = Encoder::new(LOCAL_LIMIT, SetOrder::Sorted).with(zones).with_common(common);
     let too_large = |size| PyValueError::new_err(format!("the value takes {size}"));
     encoder.run(|to| to.object(value, 0)).map_err(|error| error.raise(value.py(), too_large))
@@ -87,24 +80,24 @@ pub(crate) fn encode_within<'py>(
     value: &Bound<'py, PyAny>,
     bytes_max: usize,
 ) -> PyResult<Option<Bound<'py, PyBytes>>> {
-    encode_with(value, bytes_max, Zones::Offset)
+    encode_with(value, bytes_max, OldZones::Offset)
 }
 
 /// Encodes the value of a job or an event, or returns `None` as soon as it exceeds `bytes_max`.
-/// Warns if a `datetime` loses the name of its time zone.
+/// It differs from `encode_within` only before cluster version 6.
 #[pyfunction]
 #[pyo3(signature = (value, bytes_max, /))]
 pub fn encode_to_store<'py>(
     value: &Bound<'py, PyAny>,
     bytes_max: usize,
 ) -> PyResult<Option<Bound<'py, PyBytes>>> {
-    encode_with(value, bytes_max, Zones::OffsetWithWarning)
+    encode_with(value, bytes_max, OldZones::OffsetWithWarning)
 }
 
 fn encode_with<'py>(
     value: &Bound<'py, PyAny>,
     bytes_max: usize,
-    zones: Zones,
+    zones: OldZones,
 ) -> PyResult<Option<Bound<'py, PyBytes>>> {
     let py = value.py();
     let encoder = Encoder::new(SizeLimit::of(bytes_max), SetOrder::Sorted).with(zones);
@@ -149,7 +142,9 @@ pub(crate) fn decode_event<'py>(py: Python<'py>, encoded: &[u8]) -> PyResult<Bou
 #[pyfunction]
 #[pyo3(signature = (value, /))]
 pub(crate) fn plain_json(value: &Bound<'_, PyAny>) -> PyResult<String> {
-    let value = Value::decode(encode_quietly(value)?.as_bytes());
+    let mut encoded = encode_whole(value, OldZones::Offset, Common::Sent)?;
+    zones::remove(&mut encoded);
+    let value = Value::decode(&encoded);
     Ok(AsPlainJson(&value.map_err(|error| PyValueError::new_err(error.to_string()))?).to_string())
 }
 
@@ -158,7 +153,7 @@ pub fn encode_result(result: &Bound<'_, PyAny>, version: Version) -> PyResult<By
     let py = result.py();
     let is_v1 = version < Version::V2;
     let limit = if is_v1 { V1_RESULT_LIMIT } else { SizeLimit::of(RESULT_BYTES_MAX) };
-    let zones = Zones::of_answers(version);
+    let zones = OldZones::of_answers(version);
     let common = if version < Version::V4 { Common::Refused } else { Common::WithError };
     let encoder = Encoder::new(limit, SetOrder::Sorted).with(zones).with_common(common);
     let encoded = encoder.run(|to| to.object(result, 0));
@@ -221,7 +216,7 @@ pub fn encode_arguments<'py>(
         Receiver::Local => Encoder::new(LOCAL_LIMIT, SetOrder::Iterated),
     };
     let too_large = |size| own_error(py, "TooLargeError", format!("the arguments take {size}"));
-    encoder.with(Zones::Named).run(write).map_err(|error| error.raise(py, too_large))
+    encoder.with(OldZones::Named).run(write).map_err(|error| error.raise(py, too_large))
 }
 
 /// Converts the result of a client's call to a Python object. A part that Python can't represent

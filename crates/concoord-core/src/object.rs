@@ -225,12 +225,6 @@ pub enum Warning {
          the class, read items(), call clear(), and store them again"
     )]
     UnknownKeyClass(String),
-    /// A key is stored without the name of its time zone.
-    #[error(
-        "a datetime in the key of a Map keeps its moment, but gets a fixed offset in place of its \
-         time zone. To store it without this warning, convert it to timezone.utc"
-    )]
-    LostZone,
     /// A release may be meant for a permit that a reset has taken from another caller.
     #[error(
         "a reset of this semaphore has taken permits from other threads or tasks. If this release was \

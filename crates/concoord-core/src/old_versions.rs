@@ -11,6 +11,7 @@
 //! | `machine` | the state machine | the rules of version 1, the format of its state, and its conversion |
 //! | `peers` | `replica::peers` | joining at version 1, and refusing replicas of release 2.x |
 //! | `snapshots` | `replica::snapshots` | the snapshots of version 1, which has no store |
+//! | `zones` | the state machine | the warning of versions 4 and 5 for a key that loses its time zone |
 //!
 //! A single condition on the version, such as `version >= Version::V3`, stays beside the present rule
 //! that it selects. `machine::encoding` selects the format of the state for each version.
@@ -19,3 +20,4 @@ pub(crate) mod builtin;
 pub(crate) mod machine;
 pub(crate) mod peers;
 pub(crate) mod snapshots;
+pub(crate) mod zones;

@@ -5,6 +5,7 @@ use std::vec;
 
 use concoord_protocol::events::{self, EventPage};
 use concoord_protocol::message::{EVENTS, EVENTS_LOST, POLL_WAIT_MAX, read_event_page};
+use concoord_protocol::value::zones;
 
 use crate::finding::options_for;
 use crate::{Arguments, CallOptions, Client, Error, ObjectName, Value, ValueError};
@@ -133,7 +134,7 @@ impl EventReader {
     pub fn take(&mut self) -> Result<Option<Event>, Error> {
         let Some(events::Event { position, value }) = self.page.next() else { return Ok(None) };
         self.position = Some(if self.page.len() == 0 { self.cursor } else { position });
-        let value = Value::decode(&value).map_err(Error::Decode)?;
+        let value = decode(&value)?;
         if let Some(name) = self.name.clone() {
             return Ok(Some(Event { position, value, name }));
         }
@@ -141,7 +142,7 @@ impl EventReader {
         let Ok([Value::Str(name), Value::Bytes(value)]) = <[Value; 2]>::try_from(pair) else {
             return Err(malformed());
         };
-        Ok(Some(Event { position, value: Value::decode(&value).map_err(Error::Decode)?, name }))
+        Ok(Some(Event { position, value: decode(&value)?, name }))
     }
 
     /// Returns the position up to which the caller has all events.
@@ -149,6 +150,11 @@ impl EventReader {
     pub fn position(&self) -> u64 {
         self.position.unwrap_or_default()
     }
+}
+
+/// Decodes the value of an event. As in a result, its times have offsets, but no names of zones.
+fn decode(encoded: &[u8]) -> Result<Value, Error> {
+    Value::decode(zones::removed(encoded).as_deref().unwrap_or(encoded)).map_err(Error::Decode)
 }
 
 fn malformed() -> Error {

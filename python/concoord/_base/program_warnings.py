@@ -20,7 +20,7 @@ class _Caller(NamedTuple):
     """The `stacklevel` at which `warnings.warn` finds this frame, in the caller of `_caller`."""
 
 
-def show(texts: list[str], *, may_raise: bool = True) -> None:
+def show(texts: list[str]) -> None:
     """Issue a `ConcoordWarning` for each warning in the reply to a call.
 
     The call has already taken effect, so an exception would mislead. A warning is therefore raised
@@ -33,7 +33,7 @@ def show(texts: list[str], *, may_raise: bool = True) -> None:
             warnings.warn(text, ConcoordWarning, stacklevel=caller.level)
         except ConcoordWarning as warning:
             is_asked = any(it[0] == "error" and it[2] is ConcoordWarning for it in warnings.filters)
-            if may_raise and is_asked:
+            if is_asked:
                 raise
             file = caller.frame.f_code.co_filename
             warnings.showwarning(warning, ConcoordWarning, file, caller.frame.f_lineno)

@@ -160,8 +160,12 @@ class Rules:
     """A call that is woken with `True` returns `True`."""
     refuses_lost_classes: bool = _since(6)
     """An argument does not become an annotated class with another name, but raises `TypeError`."""
-    refuses_unnamed_zones: bool = _since(6)
-    """A `datetime` can't be sent if its zone has neither a name nor a fixed offset."""
+    keeps_zones: bool = _since(6)
+    """A `ZoneInfo` is kept in each encoded value, or the value is refused."""
+    keeps_unknown_fields: bool = _since(6)
+    """A field that the receiver's class lacks is kept, or the value is refused."""
+    sends_frozendicts: bool = _since(6)
+    """A `frozendict` can be sent, and the values in its copy refuse changes."""
 
 
 def _of(version: int) -> Rules:

@@ -17,7 +17,7 @@ from inspect import Parameter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._base.interface import CREATE, INIT, parameters_of
-from concoord._concoord import decode, encode_quietly
+from concoord._concoord import decode, encode
 from concoord._host.runtime.determinism import Apart, unguarded
 from concoord._host.state import pickling
 from concoord._values import caller_warnings, instances
@@ -64,7 +64,7 @@ def fit_local(
 
     def convert(value: Any, place: _Place) -> Any:
         try:
-            encoded = encode_quietly(value)
+            encoded = encode(value)
         except (TypeError, ValueError):
             return value  # the driver reports arguments that can't be encoded
         with instances.as_arguments_for(modules):

@@ -107,6 +107,7 @@ def _serve(worker: Worker) -> None:
     from concoord._host.code.installed import OPTION, Installed
     from concoord._host.code.renames import Renames
     from concoord._host.host import Host
+    from concoord._host.old_versions import version5_zones
     from concoord._host.old_versions.durations import parse_by_version
     from concoord._host.runtime import breakpoints, determinism, logs, prints
 
@@ -124,6 +125,7 @@ def _serve(worker: Worker) -> None:
     rules.current = rules.VERSION_1
     duration.needs_numbers = determinism.is_version_1
     duration.parse_text = parse_by_version
+    version5_zones.install()
     arguments = sys.argv[1:]
     options = OPTION, CONVERTING, RENEWING, RESTORING, STORED
     renames = Renames.parse([it for it in arguments if not it.startswith(options)])

@@ -10,7 +10,6 @@ use std::ops::Range;
 use bytes::Bytes;
 use concoord_protocol::limits::VALUE_DEPTH_MAX;
 use concoord_protocol::value::{Collection, SizeLimit, Value, ValueWriter};
-use concoord_protocol::version::Version;
 use num_bigint::BigInt;
 use pyo3::exceptions::PyBaseException;
 use pyo3::prelude::*;
@@ -23,6 +22,7 @@ use pyo3::types::{
 use super::Library;
 use super::common::Common;
 use super::unencodable::{Unencodable, brief};
+use crate::old_versions::OldZones;
 
 /// The encoder remembers the position of each object whose encoding has at least this many bytes,
 /// and copies those bytes if the object occurs again. Smaller objects are simply encoded again.
@@ -40,30 +40,10 @@ pub(super) enum SetOrder {
     Iterated,
 }
 
-/// How much of the time zone of a `datetime` is encoded.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Zones {
-    /// Only the offset from UTC, which all releases can read.
-    Offset,
-    /// Only the offset from UTC, with a warning if the zone has a name that is lost.
-    OffsetWithWarning,
-    /// The offset from UTC, followed by the name of the zone: see
-    /// [`concoord_protocol::value::zones`].
-    Named,
-}
-
-impl Zones {
-    /// Returns how time zones are encoded in the results and exceptions of hosted methods, in this
-    /// cluster version.
-    pub(super) fn of_answers(version: Version) -> Self {
-        if version < Version::V4 { Self::Offset } else { Self::Named }
-    }
-}
-
 pub(super) struct Encoder<'py> {
     pub(super) to: ValueWriter,
     set_order: SetOrder,
-    zones: Zones,
+    old_zones: OldZones,
     pub(super) common: Common,
     /// Where each large object was written in the output, by the object's address and nesting
     /// depth. Each entry also holds a reference to the object, so that no other object can get its
@@ -80,15 +60,15 @@ impl<'py> Encoder<'py> {
         Self {
             to,
             set_order,
-            zones: Zones::Offset,
+            old_zones: OldZones::Offset,
             common: Common::Sent,
             remembered: BTreeMap::new(),
             examined: None,
         }
     }
 
-    pub(super) fn with(self, zones: Zones) -> Self {
-        Self { zones, ..self }
+    pub(super) fn with(self, old_zones: OldZones) -> Self {
+        Self { old_zones, ..self }
     }
 
     pub(super) fn with_common(self, common: Common) -> Self {
@@ -266,32 +246,12 @@ impl<'py> Encoder<'py> {
         Ok(())
     }
 
-    /// Returns the text to append after the UTC offset of a `datetime`: the name of its zone, or
-    /// nothing.
-    fn zone_of(&self, time: &Bound<'py, PyAny>) -> PyResult<String> {
-        static SUFFIX: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-        static WARN: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-        const MODULE: &str = "concoord._values.zones";
-        match self.zones {
-            Zones::Named => SUFFIX.import(time.py(), MODULE, "suffix")?.call1((time,))?.extract(),
-            Zones::Offset => Ok(String::new()),
-            Zones::OffsetWithWarning => {
-                WARN.import(time.py(), MODULE, "warn_of_loss")?.call1((time,))?;
-                Ok(String::new())
-            }
-        }
-    }
-
-    /// Warns if the encoding of a `datetime.time` would lose its time zone.
-    fn check_zone_of_time(&self, time: &Bound<'py, PyAny>) -> PyResult<()> {
-        static CHECK: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-        match self.zones {
-            Zones::Offset => Ok(()),
-            Zones::Named | Zones::OffsetWithWarning => CHECK
-                .import(time.py(), "concoord._values.zones", "check_time_of_day")?
-                .call1((time,))
-                .map(drop),
-        }
+    /// Returns the text of a `datetime` or a `time`, with the name of its zone if it has one: see
+    /// [`concoord_protocol::value::zones`]. Fails if the zone would be lost.
+    fn text_with_zone(&self, time: &Bound<'py, PyAny>) -> PyResult<String> {
+        static TEXT_OF: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+        let text_of = TEXT_OF.import(time.py(), "concoord._values.zones", "text_of")?;
+        text_of.call1((time, self.old_zones.name()))?.extract()
     }
 
     fn of_library(&mut self, object: &Bound<'py, PyAny>, depth: usize) -> Written {
@@ -302,13 +262,12 @@ impl<'py> Encoder<'py> {
         let value = if class.is(&library.datetime) {
             Value::DateTime(match super::iso_text::of_datetime(object)? {
                 Some(usual) => usual,
-                None => text("isoformat")? + &self.zone_of(object)?,
+                None => self.text_with_zone(object)?,
             })
         } else if class.is(&library.date) {
             Value::Date(text("isoformat")?)
         } else if class.is(&library.time) {
-            self.check_zone_of_time(object)?;
-            Value::Time(text("isoformat")?)
+            Value::Time(self.text_with_zone(object)?)
         } else if class.is(&library.timedelta) {
             Value::TimeDelta {
                 days: int("days")?,

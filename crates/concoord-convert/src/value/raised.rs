@@ -11,7 +11,8 @@ use pyo3::exceptions::PyBaseException;
 use pyo3::prelude::*;
 
 use super::exception::Parts;
-use super::{Encoder, SetOrder, Unencodable, Written, Zones};
+use super::{Encoder, SetOrder, Unencodable, Written};
+use crate::old_versions::OldZones;
 
 /// Limit for a traceback, in bytes.
 const TRACEBACK_BYTES_MAX: usize = 32 << 10;
@@ -32,7 +33,7 @@ pub fn encode_raised(py: Python<'_>, error: &PyErr, version: Version) -> Bytes {
         let (module, name) = ("builtins".into(), "Exception".into());
         Parts { module, name, args: vec![message.into_any()], bases: vec![], attributes: vec![] }
     });
-    let zones = Zones::of_answers(version);
+    let zones = OldZones::of_answers(version);
     let whole =
         encode(&parts, zones, Encoder::object_or_repr, || traceback(&exception, "text", version));
     if let Ok(bytes) = whole {
@@ -53,7 +54,7 @@ pub fn encode_raised(py: Python<'_>, error: &PyErr, version: Version) -> Bytes {
 
 fn encode<'py>(
     parts: &Parts<'py>,
-    zones: Zones,
+    zones: OldZones,
     write: impl Fn(&mut Encoder<'py>, &Bound<'py, PyAny>, usize) -> Written,
     traceback: impl FnOnce() -> String,
 ) -> Result<Bytes, Unencodable> {

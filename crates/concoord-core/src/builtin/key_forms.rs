@@ -12,7 +12,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use concoord_protocol::value::{DEFAULTS, Instance, InstanceKind, Value, may_have_instances};
+use concoord_protocol::value::{
+    DEFAULTS, Instance, InstanceKind, Value, may_have_instances, zones,
+};
 
 use super::stored_value::{Key, StoredValue};
 use crate::object::Warning;
@@ -131,6 +133,17 @@ impl KeyForms {
     /// their defaults. A new entry gets this form.
     pub(super) fn present(&self) -> Key {
         self.without(&[])
+    }
+
+    /// Returns `key` as [`KeyForms::present`] does, but with the names of its time zones in the form
+    /// that readers get. The names are no part of its id.
+    pub(super) fn present_with_zones(&self, key: &Key) -> Key {
+        let present = self.present();
+        if !zones::may_have_names(key.original.bytes()) {
+            return present;
+        }
+        let zoned = Self { value: key.original.value(), defaulted: Vec::new() };
+        Key { id: present.id, original: zoned.present().original }
     }
 
     /// Returns the forms under which the key may have been stored earlier. Each lacks some of the

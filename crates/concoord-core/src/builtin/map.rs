@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use concoord_protocol::call::{Call, SessionId};
 use concoord_protocol::interface::{INIT, Interface};
-use concoord_protocol::value::{EncodedArguments, Exception, Value, may_have_instances, zones};
+use concoord_protocol::value::{EncodedArguments, Exception, Value, may_have_instances};
 use concoord_protocol::version::Version;
 use serde::{Deserialize, Serialize};
 
@@ -233,19 +233,6 @@ fn items(call: &BoundCall<'_>) -> Result<Vec<(Key, StoredValue)>, Exception> {
     pairs.map(|(key, value)| Ok((Key::of(key)?, StoredValue::of(value)?))).collect()
 }
 
-/// Whether a method with this first argument stores a key that has the name of a time zone.
-fn stores_key_with_zone(method: &str, argument: &[u8]) -> bool {
-    let has_zone = |key: &Value| key.encode().is_ok_and(|key| zones::removed(&key).is_some());
-    match method {
-        "put" | "put_if_absent" | "setdefault" => zones::removed(argument).is_some(),
-        "update" | INIT if zones::may_have_names(argument) => {
-            let Ok(Value::Map(pairs)) = Value::decode(argument) else { return false };
-            pairs.iter().any(|(key, _)| has_zone(key))
-        }
-        _ => false,
-    }
-}
-
 impl Object for Map {
     fn interface(&self) -> &'static Interface {
         &INTERFACE
@@ -259,18 +246,15 @@ impl Object for Map {
         Some(&self.entries)
     }
 
-    /// Warns if a key loses its time zone, or if it is missing and a stored one has an earlier form of its class.
+    /// Warns if a key is missing, and a stored one has an earlier form of its class.
     fn warning(&self, call: &Call, _: &dyn Fn(SessionId) -> bool) -> Option<Warning> {
-        if !may_have_instances(&call.arguments) && !zones::may_have_names(&call.arguments) {
+        if !may_have_instances(&call.arguments) {
             return None;
         }
         let first_parameter = INTERFACE.method(&call.method)?.parameters.first()?;
         let arguments = EncodedArguments::split(&call.arguments).ok()?;
         let named = arguments.keyword.iter().find(|(name, _)| *name == first_parameter.name);
         let sent = arguments.positional.first().or_else(|| named.map(|(_, value)| value))?;
-        if stores_key_with_zone(&call.method, sent) {
-            return Some(Warning::LostZone);
-        }
         if first_parameter.name != "key" {
             return None;
         }

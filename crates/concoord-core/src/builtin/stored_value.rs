@@ -82,7 +82,7 @@ impl StoredValue {
         }
     }
 
-    /// Returns the value as clients of earlier releases see it.
+    /// Returns the value without the names of its time zones.
     pub(crate) fn without_zones(&self) -> Self {
         zones::removed(&self.0).map_or_else(|| self.clone(), Self)
     }
@@ -94,8 +94,9 @@ impl StoredValue {
 
     /// Returns the id that this key has in its normal form; `None` if it is in that form.
     pub(crate) fn normal_id(&self) -> Option<Self> {
-        let normal = self.may_vary().then(|| spelling::normal(&self.0))?;
-        let normal = (normal != self.0).then(|| Self(normal.into()))?;
+        let plain = self.may_vary().then(|| self.without_zones())?;
+        let normal = spelling::normal(&plain.0);
+        let normal = (normal != plain.0).then(|| Self(normal.into()))?;
         Key::of(&normal.value()).ok().map(|key| key.id)
     }
 

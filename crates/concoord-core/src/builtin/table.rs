@@ -163,14 +163,16 @@ impl<T: TableItem> Table<T> {
         self.entries.is_empty()
     }
 
-    /// Returns the key as it is stored here, for the other methods. From version 4 on, it has no names of
-    /// zones, and may lack fields that its class has gained.
+    /// Returns the key as it is stored here, for the other methods. From version 4 on, its id has no
+    /// names of zones, and it may lack fields that its class has gained.
     pub(crate) fn resolve(&self, key: Key, version: Version) -> Key {
         if version < Version::V4 || !key.original.may_vary() {
             return self.respell(key, version);
         }
         let forms = KeyForms::of(&key);
-        let present = self.respell(forms.present(), version);
+        let present =
+            if version < Version::V6 { forms.present() } else { forms.present_with_zones(&key) };
+        let present = self.respell(present, version);
         if self.entries.contains_key(&present.id) {
             return present;
         }

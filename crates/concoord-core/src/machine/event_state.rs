@@ -212,8 +212,7 @@ impl Events {
     pub(super) fn add_change(&mut self, object: &ObjectName, change: &Output, version: Version) {
         match change.encode() {
             Ok(mut value) => {
-                // Clients of any release read the same bytes.
-                if version >= Version::V4 {
+                if (Version::V4..Version::V6).contains(&version) {
                     zones::remove(&mut value);
                 }
                 self.built_in.append(object, value, self.rules);

@@ -35,6 +35,7 @@ use crate::classes::{Class, Classes};
 use crate::error::RestoreError;
 use crate::object::{BoundCall, Context, Object, ObjectEffect, Output, Reply, Step};
 use crate::old_versions::machine as version1;
+use crate::old_versions::zones as version5;
 
 /// The objects of this replica, without the hosted ones. A parameter `class` is the present name of
 /// a class that the catalog has.
@@ -412,15 +413,11 @@ impl Objects {
         if state.view.version < Version::V4 {
             return Vec::new();
         }
+        if let Some(warning) = version5::lost_zone(class, call, state.view.version) {
+            return vec![warning.into()];
+        }
         let is_open = |session| state.sessions.contains(session);
-        let warning = match self.get(object) {
-            Some(object) => object.warning(call, &is_open),
-            // Only a time zone gives a warning in an initial object, so other calls need not build one.
-            None if zones::may_have_names(&call.arguments) => {
-                self.fresh(class).and_then(|object| object.warning(call, &is_open))
-            }
-            None => None,
-        };
+        let warning = self.get(object).and_then(|object| object.warning(call, &is_open));
         warning.iter().map(ToString::to_string).collect()
     }
 }

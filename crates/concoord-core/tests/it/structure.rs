@@ -50,9 +50,10 @@ const COMPONENTS: [&str; 6] = [
 ];
 
 /// The modules in the folder `old_versions`, each with the layer of which it counts as a part.
-const OLD_VERSIONS: [(&str, &str); 4] = [
+const OLD_VERSIONS: [(&str, &str); 5] = [
     ("old_versions::builtin", "builtin"),
     ("old_versions::machine", "machine"),
+    ("old_versions::zones", "machine"),
     ("old_versions::peers", "replica::peers"),
     ("old_versions::snapshots", "replica::snapshots"),
 ];

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::json_mark::JSON_MARK;
 pub use crate::value::shortened::{KEPT_BYTES_MAX, OMISSION};
-use crate::value::{Arguments, Value, shortened, zones};
+use crate::value::{Arguments, Value, shortened};
 
 /// An encoded value, or encoded arguments, as far as a record has them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,16 +23,10 @@ pub enum Kept<'a> {
 impl<'a> Kept<'a> {
     /// Keeps encoded bytes, which need not be valid. If they are long, it uses `space`.
     pub fn of(encoded: &'a [u8], space: &'a mut Vec<u8>) -> Self {
-        // Clients of any release read the history.
-        let plain = zones::removed(encoded);
-        match plain.as_deref() {
-            None if encoded.len() <= KEPT_BYTES_MAX => return Self::Whole(encoded),
-            Some(plain) if plain.len() <= KEPT_BYTES_MAX => {
-                plain.clone_into(space);
-                return Self::Whole(space);
-            }
-            _ => shortened::shorten(plain.as_deref().unwrap_or(encoded), space),
+        if encoded.len() <= KEPT_BYTES_MAX {
+            return Self::Whole(encoded);
         }
+        shortened::shorten(encoded, space);
         Self::Cut(space)
     }
 

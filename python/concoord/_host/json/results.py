@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 from typing import Any
 
-from concoord._concoord import encode_quietly
+from concoord._concoord import encode_within
 from concoord._host.json import models
 from concoord._host.json.shape import SINGLE
 from concoord._values import arrays, common, iterators
@@ -65,6 +65,6 @@ def _plain(value: Any, depth: int, seen: dict[int, tuple[Any, Any]]) -> Any:
     elif cls in {list, tuple, set, frozenset}:
         data = [_plain(each, depth + 1, seen) for each in value]
         if cls in {set, frozenset}:
-            data.sort(key=encode_quietly)
+            data.sort(key=lambda each: encode_within(each, iterators.BYTES_MAX) or b"")
     seen[id(value)] = value, data
     return data

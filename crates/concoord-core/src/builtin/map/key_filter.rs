@@ -78,5 +78,6 @@ fn decode(encoded: &[u8]) -> Result<Value, Exception> {
 /// Returns what all equal keys have in common, however they are spelled.
 fn id(key: &Value) -> Result<StoredValue, Exception> {
     let Key { id, original } = Key::of(key)?;
+    let id = id.without_zones();
     Ok(original.normal_id().unwrap_or(id))
 }

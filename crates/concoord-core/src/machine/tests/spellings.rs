@@ -212,3 +212,19 @@ fn name_of_a_zone_is_part_of_a_key_until_version_4() {
         assert_eq!(map.call("remove", &[&zoned]), found);
     }
 }
+
+#[test]
+fn key_keeps_the_name_of_its_zone_from_version_6_on() {
+    let zoned = at(&format!("{PYTHON}[UTC]"));
+    for (version, kept) in [(Version::V5, at(PYTHON)), (Version::V6, zoned.clone())] {
+        let mut map = Cluster::of(map::CLASS);
+        map.0.machine.state.view.version = version;
+        let Cluster(harness, object) = &mut map;
+        let index = harness.index;
+        harness.call_with(1, index, object, "put", vec![zoned.clone(), Value::Int(1)]);
+        let warnings = harness.replies().remove(0).2.take_warnings();
+        assert_eq!(warnings.len(), usize::from(version == Version::V5));
+        assert_eq!(map.call("keys", &[]), Value::List(vec![kept]));
+        assert_eq!(map.call("remove", &[&at(PYTHON)]), Value::Int(1));
+    }
+}
