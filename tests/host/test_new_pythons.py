@@ -57,7 +57,5 @@ def test_new_uuids_depend_only_on_their_step(version):
 
 @pytest.mark.skipif(sys.version_info < (3, 15), reason="is for Python 3.15 and later")
 def test_error_says_what_to_send_in_place_of_a_new_built_in_type():
-    with pytest.raises(TypeError, match="cannot encode frozendict: convert it with dict"):
-        concoord.encode(builtins.frozendict(a=1))
     with pytest.raises(TypeError, match="member of an enum"):
         concoord.encode(builtins.sentinel("NOTHING"))

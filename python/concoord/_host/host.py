@@ -165,7 +165,7 @@ class Host:
         self._installed = installed
         self.hosted = hosted
         self._failures = failures
-        self._json_by_rule: dict[bool, JsonMethods] = {}
+        self._json_by_rule: dict[tuple[bool, bool], JsonMethods] = {}
         self.first: Unstored | None = None
         """The object that `load` created of the first class, until the driver takes it over."""
         self.default_class: str | None = None
@@ -489,7 +489,7 @@ class Host:
 
     @property
     def _json(self) -> JsonMethods:
-        rule = rules.current.reads_deferred_annotations
+        rule = rules.current.reads_deferred_annotations, rules.current.sends_frozendicts
         if rule not in self._json_by_rule:
             # Evaluating annotations may run user code, and replicas get here during different
             # calls. So hide the running call's time and random numbers from that code.

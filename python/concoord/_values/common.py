@@ -15,7 +15,7 @@ from collections import abc
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._base import rules
-from concoord._values import arrays
+from concoord._values import arrays, frozendicts
 from concoord._values.frozen import unfrozen as unfrozen
 from concoord._values.iterators import BUILT_IN_VIEWS, BYTES_MAX, MAPPING_VIEWS, Items, Substitute
 from concoord._values.marks import Mark
@@ -82,7 +82,7 @@ def least_bytes(value: Any) -> int | None:
     if arrays.is_array(value):
         return int(value.nbytes)
     is_view = cls in _STANDARD_VIEWS or issubclass(cls, BUILT_IN_VIEWS)
-    return len(value) if cls in TYPES or is_view else None
+    return len(value) if cls in TYPES or is_view or frozendicts.matches(cls) else None
 
 
 def take_apart(value: Any) -> Parts:
@@ -98,6 +98,8 @@ def data_of(value: Any) -> Any:
     name, fields = _named_fields(value.value if issubclass(type(value), Substitute) else value)
     if name in ("array", "number"):
         return value.tolist()
+    if name == "frozendict":
+        return fields["root"]
     return None if name == "mark" else fields.get("items", fields)
 
 
@@ -118,6 +120,8 @@ def build(name: str, fields: dict[str, Any], numpy: Any) -> Any:
         case "defaultdict", {"items": dict(items), "factory": str() | None as factory}:
             if factory is None or factory in FACTORIES:
                 return collections.defaultdict(FACTORIES.get(factory or ""), items)
+        case "frozendict", {"root": dict(items)} if rules.current.sends_frozendicts:
+            return (frozendicts.CLASS or dict)(items)
         case "range", {"start": int(start), "stop": int(stop), "step": int(step)}:
             return range(start, stop, step)
         case "slice", {"start": start, "stop": stop, "step": step}:
@@ -176,6 +180,9 @@ def _other_fields(value: Any) -> tuple[str, dict[str, Any]]:
         return "mark", {"name": value.name}
     if cls is AsJson:
         return "json", {"root": value.data}
+    if frozendicts.matches(cls):
+        # JSON shows the field `root` in place of its instance, also without a worker.
+        return "frozendict", {"root": dict(value)}
     if cls is Items:
         return "iterator", {"items": list(value)}
     if arrays.is_number(value):

@@ -31,7 +31,7 @@ import uuid
 from typing import TYPE_CHECKING, Any, cast
 
 from concoord._base import rules
-from concoord._values import frozen_instances
+from concoord._values import frozen_instances, frozendicts
 from concoord._values.frozen_instances import is_named_as_cache
 from concoord._values.warning_signs import signs
 
@@ -210,6 +210,9 @@ def _frozen(value: Any, seen: _Seen) -> Any:
         seen[id(value)] = value, value
         _freeze_instances_in(value, seen)
         return value
+    if frozendicts.matches(cls):
+        _freeze_instances_in(value, seen)
+        return cls({key: _frozen(it, seen) for key, it in value.items()})
     if cls is tuple or (issubclass(cls, tuple) and hasattr(value, "_fields")):
         result = tuple.__new__(cls, [_frozen(it, seen) for it in value])
         if cls.__dictoffset__:

@@ -31,6 +31,7 @@ from concoord._values import (
     enums,
     field_types,
     former_names,
+    frozendicts,
     generics,
     iterators,
     named_tuples,
@@ -142,6 +143,8 @@ def can_encode_subclass(cls: type) -> bool:
     subclasses: list[type] = type.__subclasses__(cls)
     is_base = any(issubclass(each, cls) for each in _EXACT)
     if any(issubclass(each, cls) for each in common.TYPES) or cls.__module__ == "numpy":
+        return True
+    if frozendicts.matches(cls):
         return True
     is_lazy = hasattr(cls, "__next__") or issubclass(cls, iterators.VIEWS)
     return is_base or is_lazy or can_encode(cls) or any(map(can_encode_subclass, subclasses))

@@ -15,6 +15,7 @@ FIELDS = {
     "Counter": ("items",),
     "OrderedDict": ("items",),
     "defaultdict": ("items", "factory"),
+    "frozendict": ("root",),
     "range": ("start", "stop", "step"),
     "slice": ("start", "stop", "step"),
     "view": ("items",),

@@ -29,8 +29,13 @@ const VALUE_BYTES: usize = 64;
 const MODEL_PARTS: [&str; 3] = ["__dict__", "__pydantic_extra__", "__pydantic_private__"];
 
 /// An instance stands for its only argument if the name of its class begins like this.
-const WRAPPERS: [&str; 4] =
-    ["collections.Counter", "decimal.Decimal", "ipaddress.", "pydantic_core._pydantic_core.Url"];
+const WRAPPERS: [&str; 5] = [
+    "builtins.frozendict",
+    "collections.Counter",
+    "decimal.Decimal",
+    "ipaddress.",
+    "pydantic_core._pydantic_core.Url",
+];
 
 /// Converts objects that share a list of references.
 #[derive(Debug)]

@@ -24,6 +24,7 @@ from concoord._host.json.errors import MismatchError
 from concoord._host.json.records import Field
 from concoord._host.json.schemas import Definitions
 from concoord._host.json.shape import ANY, SINGLE, Memo, Shape, choice, flags
+from concoord._values import frozendicts
 from concoord._values.adapter import annotations_of
 from concoord._values.kinds import attributes_of
 
@@ -140,7 +141,7 @@ class Shapes:
             return SINGLE[origin or type(None)]
         if origin in containers.COLLECTIONS:
             return containers.collection(origin, first)
-        if origin in containers.MAPPINGS:
+        if origin in containers.MAPPINGS or frozendicts.matches(origin):
             item = SINGLE[int] if origin is collections.Counter else second
             return containers.mapping(origin, first, item, self.definitions)
         parameters = getattr(origin, "__parameters__", None) or ()

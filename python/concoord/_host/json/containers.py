@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 from concoord._host.json.errors import MismatchError
 from concoord._host.json.schemas import Definitions, Schema, expected, names_of, type_of
 from concoord._host.json.shape import ANY, Memo, Shape
+from concoord._values import frozendicts
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -107,11 +108,11 @@ def mapping(annotation: type, key: Shape, item: Shape, definitions: Definitions)
             raise MismatchError(((name,), f"as a key: {error.flaws[0][1]}")) from None
 
     def read(value: Any, memo: Memo) -> Any:
-        if not isinstance(value, dict):
+        if not isinstance(value, dict) and not frozendicts.matches(type(value)):
             raise MismatchError(expected("an object", value))
         keys = _checked_keys([read_key(name, memo) for name in value])
         items = [item.read_at(name, each, memo) for name, each in value.items()]
-        return MAPPINGS[annotation](dict(zip(keys, items, strict=True)))
+        return MAPPINGS.get(annotation, annotation)(dict(zip(keys, items, strict=True)))
 
     def schema(keys: Schema, items: Schema) -> Schema:
         whole = {"type": "object", "additionalProperties": items}
