@@ -402,7 +402,7 @@ def test_no_value_is_dropped_in_silence(upgrade, monkeypatch, caplog, fields):
     decoded(monkeypatch, old, "Price(code='a')", new)
     assert not caplog.text
     decoded(monkeypatch, old, "Price(code='a', total=7)", new)
-    assert "Price lacks the field 'total', so its value is dropped" in caplog.text
+    assert "Price lacks the field 'total', so this program can't read" in caplog.text
     assert "have the field 'total'" in upgrade(old, "Price(code='a', total=7)", new)
 
 

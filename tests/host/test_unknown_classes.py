@@ -170,13 +170,14 @@ def test_argument_that_fits_no_annotation_stays_whole_and_warns(post, method, va
     assert post.kept() == value
 
 
-def test_caller_is_warned_of_a_field_that_the_class_lacks(cluster):
+@pytest.mark.heavy
+def test_version_5_drops_a_field_that_the_class_lacks(capfd):
     origin = standin.Origin(standin.DATACLASS, False, False, "blog", "Draft")
     newer = standin.Record(origin, {"title": "t", "summary": "s"}, {"__unset__": []})
-    with concoord.proxy_for(Post)(cluster.address) as post:
-        with pytest.warns(ConcoordWarning, match="Draft lacks the field 'summary'"):
-            post.save(newer)
-        assert post.kept() == Draft(title="t")
+    with WorkerProcess("blog.Post", version=5) as worker:
+        worker.call("save", newer)
+        assert worker.call("shown") == "Draft(title='t', tags=[])"
+    assert "Draft lacks the field 'summary'" in capfd.readouterr().err
 
 
 def test_only_a_filter_for_its_class_makes_a_warning_an_error(post):

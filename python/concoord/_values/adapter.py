@@ -84,6 +84,14 @@ def undeclared(value: Any, fields: Container[str]) -> Attributes:
     ]
 
 
+def without_place(instance: Any, others: Values) -> list[str]:
+    """Return the attributes that an instance would lose, since its class has only slots."""
+    if hasattr(instance, "__dict__") or not rules.current.keeps_unknown_fields:
+        return []
+    # A name such as `BUILT` describes the encoding, and is no data.
+    return [it for it in others if not it.startswith("__") and not hasattr(type(instance), it)]
+
+
 def add_attribute(instance: Any, name: str, value: Any) -> None:
     """Set an attribute, unless it would hide a method or a property of the class."""
     defined = inspect.getattr_static(type(instance), name, None)

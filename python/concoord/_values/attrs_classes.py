@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from typing import Any
 
+from concoord._values import unknown_fields
 from concoord._values.adapter import (
     BUILT,
     Attribute,
@@ -15,6 +16,7 @@ from concoord._values.adapter import (
     Values,
     add_attribute,
     undeclared,
+    without_place,
 )
 from concoord.standin import DATACLASS
 
@@ -79,7 +81,11 @@ def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any
     if issubclass(cls, BaseException):
         return None
     instance = _with_fields(cls, fields, others, is_argument=is_argument)
-    for name, value in others.items() if instance is not None else ():
+    if instance is None:
+        return None
+    if others and (lost := without_place(instance, others)):
+        return unknown_fields.refuse(cls, lost[0]) if is_argument else None
+    for name, value in others.items():
         add_attribute(instance, name, value)
     return instance
 

@@ -17,6 +17,7 @@ from concoord._values.adapter import (
     add_attribute,
     constant,
     undeclared,
+    without_place,
 )
 from concoord._values.pydantic_models import default_of
 from concoord.standin import DATACLASS
@@ -77,6 +78,8 @@ def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any
     try:
         instance = object.__new__(cls)
     except TypeError:  # an abstract class, or one with a base written in C
+        return None
+    if others and without_place(instance, others):
         return None
     for name, value in {**fields, **others}.items():
         if name in own:

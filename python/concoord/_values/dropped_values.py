@@ -1,4 +1,4 @@
-"""Reports the values that are lost when a model is read by a class that lacks their fields."""
+"""Reports the values that a program can't read, since its class of a model lacks their fields."""
 
 from __future__ import annotations
 
@@ -20,14 +20,23 @@ NAMED_MAX = 5
 _collected: contextvars.ContextVar[list[str]] = contextvars.ContextVar("dropped values")
 
 
-def note(cls: type, fields: set[str], *, is_argument: bool) -> None:
-    """Report these fields of a class. For an argument, the caller gets the report."""
-    tell = caller_warnings.add if is_argument and rules.current.warns_callers else report
+def note(cls: type, fields: set[str]) -> None:
+    """Report these fields, which a model only sends on. A job may need their values."""
     for field in sorted(fields)[:NAMED_MAX]:
-        tell(
-            f"{cls.__qualname__} lacks the field {field!r:.80}, so its value is dropped: if the "
-            "class in this program calls it otherwise, add this name as an alias"
+        report(
+            f"{cls.__qualname__} lacks the field {field!r:.80}, so this program can't read its "
+            "value: if the class calls it otherwise, add this name as an alias"
         )
+
+
+def note_for_old_versions(cls: type, fields: set[str], *, is_argument: bool) -> None:
+    """Before cluster version 6, such fields are dropped. The reply warns of an argument's."""
+    if is_argument:
+        for field in sorted(fields)[:NAMED_MAX]:
+            caller_warnings.add(
+                f"{cls.__qualname__} lacks the field {field!r:.80}, so its value is dropped: if "
+                "the class in this program calls it otherwise, add this name as an alias"
+            )
 
 
 def report(text: str) -> None:

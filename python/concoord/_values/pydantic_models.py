@@ -8,7 +8,7 @@ import types
 from typing import Any
 
 from concoord._base import facets, rules
-from concoord._values import changed_models, checks, dropped_values, generics
+from concoord._values import changed_models, checks, dropped_values, generics, unknown_fields
 from concoord._values.adapter import (
     BUILT,
     Default,
@@ -16,6 +16,7 @@ from concoord._values.adapter import (
     Parts,
     Values,
 )
+from concoord._values.closed_schemas import ClosedSchema, unknown_keys
 from concoord._values.effort import Budget, Effort, call_budget, refuse_huge_numbers
 from concoord.standin import DATACLASS
 
@@ -51,13 +52,14 @@ def take_apart(model: Any) -> Parts:
         others.append((generics.ARGUMENTS, arguments))
     given = model.__pydantic_fields_set__
     others.append((BUILT, [name for name, _ in fields if name not in given]))
-    return Parts(DATACLASS, False, fields, others)
+    parts = Parts(DATACLASS, False, fields, others)
+    return unknown_fields.added_to(parts, model) if unknown_fields.KEY in vars(model) else parts
 
 
 def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:
     """Create a model, or return `None` if the class has other fields."""
     if BUILT not in others:
-        return cls.model_validate(_checked_input(cls, fields, is_argument=is_argument))
+        return _from_input(cls, fields, is_argument=is_argument)
     if not cls.__pydantic_complete__:
         checks.core_schema(cls)
     declared, policy = cls.model_fields, cls.model_config.get("extra")
@@ -79,10 +81,51 @@ def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any
         object.__setattr__(model, "__pydantic_private__", _private(cls, others))
     if is_argument and checks.is_checked(cls):
         checks.check(cls, {**values, **extra})
-    fits = len(values) == len(declared) and not (extra and policy == "forbid")
-    if fits and extra and policy != "allow":
-        dropped_values.note(cls, extra.keys() - others[BUILT], is_argument=is_argument)
-    return model if fits else None
+    if len(values) < len(declared) or (extra and policy == "forbid"):
+        return None
+    unknown = {} if policy == "allow" else extra
+    if unknown or len(others) > 1:
+        _keep_or_refuse(model, unknown, others, is_argument=is_argument)
+    return model
+
+
+def _keep_or_refuse(model: Any, fields: Values, others: Values, *, is_argument: bool) -> None:
+    """Handle the fields, and the private attributes in `others`, that the model's class lacks."""
+    cls, unset = type(model), others[BUILT]
+    if not rules.current.keeps_unknown_fields:
+        dropped_values.note_for_old_versions(cls, fields.keys() - unset, is_argument=is_argument)
+        return
+    known = {BUILT, generics.ARGUMENTS, *cls.__private_attributes__}
+    private = {name: it for name, it in others.items() if name not in known}
+    if is_argument:
+        unknown_fields.refuse_data(cls, fields | private, {*unset, *private})
+    elif fields or private:
+        unknown_fields.keep(model, fields, private, unset)
+        dropped_values.note(cls, fields.keys() - unset)
+
+
+def _from_input(cls: Any, fields: Values, *, is_argument: bool) -> Any:
+    """Validate fields that come from Rust or JSON. Return `None` if an inner key would be lost."""
+    data = _checked_input(cls, fields, is_argument=is_argument)
+    has_own_method = cls.model_validate.__module__ != "pydantic.main"
+    if has_own_method or not rules.current.keeps_unknown_fields:
+        return cls.model_validate(data)
+    try:
+        return _closed(cls).validate(data, lambda validator, it: validator.validate_python(it))
+    except sys.modules["pydantic_core"].ValidationError as error:
+        places = unknown_keys(error)
+        if is_argument or not places:
+            raise
+    model = cls.model_validate(data)
+    if cls.__pydantic_root_model__ or any(len(it) > 1 or it[0] not in fields for it in places):
+        return None
+    unknown_fields.keep(model, {name: fields[name] for (name,) in places}, {}, [])
+    return model
+
+
+@functools.lru_cache(maxsize=1024)
+def _closed(cls: type) -> ClosedSchema:
+    return ClosedSchema(checks.core_schema(cls))
 
 
 def adapt(cls: Any, stored: Values, *, is_argument: bool) -> Values:

@@ -11,10 +11,12 @@ import importlib
 import json
 from typing import Any
 
+from concoord._base import rules
 from concoord._host.json.errors import ERRORS_MAX, MismatchError, Path, constructed
 from concoord._host.json.schemas import Definitions, Schema, expected, names_of, type_of
 from concoord._host.json.shape import SINGLE, Memo, Shape
 from concoord._values import checks
+from concoord._values.closed_schemas import ClosedSchema
 from concoord._values.effort import Effort, call_budget, refuse_huge_numbers
 
 
@@ -41,6 +43,7 @@ def model(annotation: Any, definitions: Definitions) -> Shape:
     hazard = next(filter(None, checks.hazards_in(adapter.core_schema)), None)
     argument = _schema(adapter, "validation", annotation, definitions)
     effort = Effort(adapter.core_schema)
+    closed = ClosedSchema(adapter.core_schema)
 
     def read(data: Any, _: Memo) -> Any:
         if hasattr(type(data), "__pydantic_validator__") and isinstance(data, native):
@@ -52,16 +55,22 @@ def model(annotation: Any, definitions: Definitions) -> Shape:
         constructed(lambda: refuse_huge_numbers(data))
         constructed(lambda: effort.count(data, call_budget))
         try:
-            # Only from JSON does a strict model accept a text for a date.
-            if _is_json(data):
-                return adapter.validate_json(json.dumps(data))
-            return adapter.validate_python(data)
+            if rules.current.keeps_unknown_fields:
+                return closed.validate(data, _validate)
+            return _validate(adapter, data)
         except invalid as error:
             errors = error.errors(include_url=False, include_input=False)[:ERRORS_MAX]
             raise MismatchError(*((_path(it, data), it["msg"]) for it in errors)) from None
 
     result = _schema(adapter, "serialization", annotation, definitions)
     return Shape(read, argument, result, native)
+
+
+def _validate(validator: Any, data: Any) -> Any:
+    # Only from JSON does a strict model accept a text for a date.
+    if _is_json(data):
+        return validator.validate_json(json.dumps(data))
+    return validator.validate_python(data)
 
 
 @functools.cache
