@@ -28,6 +28,7 @@ pub mod counter;
 pub mod delayqueue;
 pub mod doublebarrier;
 pub mod election;
+mod equal_keys;
 pub mod event;
 mod exact_numbers;
 pub mod group_membership;

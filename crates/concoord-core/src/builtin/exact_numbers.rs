@@ -11,6 +11,13 @@ pub(crate) fn floor(float: f64) -> BigInt {
     BigInt::from_f64(float.floor()).expect("the float is finite")
 }
 
+/// A whole `Decimal` with more digits than this equals no other type. The largest float has 309, and a
+/// short text such as `1E+999999` must not become a huge int.
+const INT_DIGITS_MAX: i64 = 400;
+
+/// No float has more significant digits than this.
+const FLOAT_DIGITS_MAX: usize = 767;
+
 /// A `Decimal` in canonical form: equal numbers are equal here.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Digits {
@@ -47,6 +54,29 @@ impl Digits {
         let zeros = all.len() - digits.len();
         let exponent = exponent.saturating_add(before.len() as i64).saturating_sub(zeros as i64);
         Self { sign, exponent, digits: digits.trim_end_matches('0').into() }
+    }
+
+    /// Returns the int that equals this number, if there is one.
+    pub(crate) fn as_int(&self) -> Option<BigInt> {
+        let is_whole = (self.digits.len() as i64..=INT_DIGITS_MAX).contains(&self.exponent);
+        if self.sign.abs() > 1 || !is_whole {
+            return None;
+        }
+        let size: BigInt = format!("0{:0<1$}", self.digits, self.exponent as usize).parse().ok()?;
+        Some(size * self.sign)
+    }
+
+    /// Returns the float that equals this number, if the number is infinite or has a fraction.
+    pub(crate) fn as_float(&self) -> Option<f64> {
+        if self.sign.abs() == 2 {
+            return Some(f64::INFINITY.copysign(self.sign.into()));
+        }
+        // The fraction of a float is a sum of powers of two, so its last digit is 5.
+        if !self.digits.ends_with('5') || self.digits.len() > FLOAT_DIGITS_MAX {
+            return None;
+        }
+        let float: f64 = self.to_string().parse().ok()?;
+        (Self::of(&format!("{float:.FLOAT_DIGITS_MAX$e}")) == *self).then_some(float)
     }
 }
 

@@ -318,7 +318,7 @@ fn int_and_float(int: &BigInt, float: f64) -> Ordering {
 
 /// Converts an aware datetime to microseconds since the year 0. Returns `None` for one without an
 /// offset.
-fn instant(text: &str) -> Option<i64> {
+pub(super) fn instant(text: &str) -> Option<i64> {
     let mut year = part(text, 0..4)?;
     let mut month = part(text, 5..7)?;
     let day = part(text, 8..10)?;

@@ -139,8 +139,8 @@ impl From<&StoredValue> for Bytes {
 
 /// A key of a dictionary. As in a Python `dict`, `1`, `1.0` and `True` are the same key.
 ///
-/// It differs from Python in three points: a `Decimal` never equals a key of another type, aware
-/// datetimes with different offsets are different keys, and NaN equals NaN.
+/// Unlike in Python, NaN equals NaN. Some equal keys have different ids: see
+/// [`equal_keys`](super::equal_keys).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Key {
     /// The canonical form, which is the same for all equal keys of one spelling.

@@ -2,7 +2,8 @@
 //!
 //! Keys that are not in normal form have an index, which is rebuilt on loading and used only if the
 //! exact key is missing. Version 1 may have stored several spellings of one key. Each then finds
-//! its own entry, and any other finds the normal one, or else the oldest.
+//! its own entry, and any other finds the normal one, or else the oldest. A second index does the
+//! same for [equal keys](super::equal_keys) that versions before 6 have kept apart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -15,6 +16,7 @@ use concoord_protocol::version::Version;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::equal_keys::common_id;
 use super::key_forms::{KeyForms, StoredShapes, have_same_fields};
 use super::stored_value::{Key, StoredValue};
 use super::tracker::{self, Tracker};
@@ -60,6 +62,9 @@ pub(crate) struct Table<T: TableItem> {
     /// follows from the entries alone, in any version.
     #[serde(skip)]
     respelled: BTreeSet<(StoredValue, u64)>,
+    /// The keys whose common id is not their own id: the common id, and the number of the entry.
+    #[serde(skip)]
+    by_common_id: BTreeSet<(StoredValue, u64)>,
     /// This follows from the entries, too.
     #[serde(skip)]
     shapes: StoredShapes,
@@ -93,9 +98,12 @@ impl<T: TableItem> From<SavedTable<T>> for Table<T> {
             .iter()
             .filter_map(|(id, entry)| Some((entry.key(id).normal_id()?, entry.number)))
             .collect();
+        let by_common_id =
+            entries.iter().filter_map(|(id, entry)| Some((common_id(id)?, entry.number))).collect();
         let mut shapes = StoredShapes::default();
         entries.iter().for_each(|(id, entry)| shapes.add(entry.key(id)));
-        Self { entries, order, owned, inserted, respelled, shapes, tracker: Tracker::default() }
+        let tracker = Tracker::default();
+        Self { entries, order, owned, inserted, respelled, by_common_id, shapes, tracker }
     }
 }
 
@@ -148,6 +156,7 @@ impl<T: TableItem> Default for Table<T> {
             owned: BTreeSet::new(),
             inserted: 0,
             respelled: BTreeSet::new(),
+            by_common_id: BTreeSet::new(),
             shapes: StoredShapes::default(),
             tracker: Tracker::default(),
         }
@@ -189,17 +198,30 @@ impl<T: TableItem> Table<T> {
     /// may have stored several: then the exact one comes first, then the normal form, then the oldest.
     fn respell(&self, key: Key, version: Version) -> Key {
         if version1::distinguishes_spellings(version)
-            || !key.id.may_vary()
+            || !(key.id.may_vary() || (version >= Version::V6 && !self.by_common_id.is_empty()))
             || self.entries.contains_key(&key.id)
         {
             return key;
         }
         let normal = key.original.normal_id().unwrap_or_else(|| key.id.clone());
-        let found = self.entries.get_key_value(&normal).or_else(|| {
-            let mut others = self.respelled.range((normal.clone(), 0)..=(normal.clone(), u64::MAX));
-            self.entries.get_key_value(self.order.get(&others.next()?.1)?)
-        });
+        let mut found = self.entry_in(&self.respelled, &normal);
+        if found.is_none() && version >= Version::V6 {
+            let common = common_id(&key.id).unwrap_or_else(|| key.id.clone());
+            found = self.entry_in(&self.by_common_id, &common);
+        }
         found.map_or(key, |(id, entry)| Key { id: id.clone(), original: entry.key(id).clone() })
+    }
+
+    /// Returns the entry with this id, or else the oldest one that an index lists under the id.
+    fn entry_in(
+        &self,
+        index: &BTreeSet<(StoredValue, u64)>,
+        id: &StoredValue,
+    ) -> Option<(&StoredValue, &Entry<T>)> {
+        self.entries.get_key_value(id).or_else(|| {
+            let mut others = index.range((id.clone(), 0)..=(id.clone(), u64::MAX));
+            self.entries.get_key_value(self.order.get(&others.next()?.1)?)
+        })
     }
 
     /// Returns the first argument of a call as a [resolved](Table::resolve) key.
@@ -314,6 +336,7 @@ impl<T: TableItem> Table<T> {
         self.entries.clear();
         self.order.clear();
         self.respelled.clear();
+        self.by_common_id.clear();
         self.shapes = StoredShapes::default();
         self.tracker.clear();
     }
@@ -362,6 +385,7 @@ impl<T: TableItem> Table<T> {
 
     fn insert(&mut self, id: StoredValue, entry: Entry<T>) {
         self.respelled.extend(entry.key(&id).normal_id().map(|normal| (normal, entry.number)));
+        self.by_common_id.extend(common_id(&id).map(|common| (common, entry.number)));
         self.shapes.add(entry.key(&id));
         self.order.insert(entry.number, id.clone());
         entry.parts(&id).for_each(|(part, value)| self.tracker.add(part, value));
@@ -415,6 +439,9 @@ impl<T: TableItem> Table<T> {
             && let Some(normal) = entry.key(id).normal_id()
         {
             self.respelled.remove(&(normal, entry.number));
+        }
+        if let Some(common) = common_id(id) {
+            self.by_common_id.remove(&(common, entry.number));
         }
     }
 

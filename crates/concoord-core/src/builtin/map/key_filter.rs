@@ -3,6 +3,7 @@
 use concoord_protocol::events::EventFilter;
 use concoord_protocol::value::{Exception, Value, encoded_item};
 
+use crate::builtin::equal_keys::common_id;
 use crate::builtin::stored_value::{Key, StoredValue};
 
 pub(crate) enum KeyFilter {
@@ -77,7 +78,6 @@ fn decode(encoded: &[u8]) -> Result<Value, Exception> {
 
 /// Returns what all equal keys have in common, however they are spelled.
 fn id(key: &Value) -> Result<StoredValue, Exception> {
-    let Key { id, original } = Key::of(key)?;
-    let id = id.without_zones();
-    Ok(original.normal_id().unwrap_or(id))
+    let id = Key::of(key)?.id;
+    Ok(common_id(&id).unwrap_or(id))
 }

@@ -146,6 +146,28 @@ fn exact_spelling_wins_then_the_normal_one_then_the_oldest() {
 }
 
 #[test]
+fn equal_keys_are_one_from_version_6_and_stored_pairs_stay() {
+    let (old, new) = (Value::from("old"), Value::from("new"));
+    let pairs = [
+        (at(PYTHON), at("2026-01-31T11:00:00+01:00")),
+        (Value::Decimal("1.0".into()), Value::Int(1)),
+    ];
+    for (one, other) in pairs.into_iter().flat_map(|(a, b)| [(a.clone(), b.clone()), (b, a)]) {
+        let mut map = Cluster::of(map::CLASS);
+        map.call("put", &[&one, &old]);
+        map.0.machine.state.view.version = Version::V5;
+        assert_eq!(map.call("put", &[&other, &new]), Value::None);
+        map.0.machine.state.view.version = Version::V6;
+        assert_eq!(map.call("get", &[&one]), old);
+        assert_eq!(map.call("remove", &[&other]), new);
+        assert_eq!(map.call("put", &[&other, &new]), old);
+        assert_eq!(map.call("keys", &[]), Value::List(vec![one]));
+        assert_eq!(map.call("remove", &[&other]), new);
+        assert_eq!(map.call("size", &[]), Value::Int(0));
+    }
+}
+
+#[test]
 fn compared_value_matches_its_spelling_and_from_version_2_any() {
     let within = |value| Value::Map(vec![("when".into(), Value::List(vec![value]))]);
     let nested = spellings().into_iter().map(|(a, b)| (within(a), within(b)));
