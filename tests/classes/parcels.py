@@ -1,40 +1,49 @@
-"""Objects of a chosen size."""
-
-import select
+"""Hosted classes for the searches that must find every row, and each only once."""
 
 import concoord
 
 
+class Sender:
+    def touch(self):
+        pass
+
+
+@concoord.atomic
 class Parcel:
+    by_sender = concoord.Index("sender", "shipped", references=Sender)
+    by_shipped = concoord.Index("sender", "shipped", keep_none=False, references=Sender)
+    by_label = concoord.Index("sender", "label", unique=True, references=Sender)
+    by_code = concoord.Index("code", unique=True)
+    by_days = concoord.Index("days")
+    by_tag = concoord.Index(concoord.each("tags"), "days")
+
     def __init__(self):
-        self.content = b""
+        self.sender = self.shipped = self.label = self.code = self.days = None
+        self.tags = []
 
-    def pack(self, size):
-        self.content = bytes(size)
-
-    def pack_generator(self):
-        self.content = (byte for byte in b"can't be pickled")  # concoord: ignore
+    def set(self, **fields):
+        vars(self).update(fields)
 
     @concoord.readonly
-    def look(self):
-        return self.content
+    def shown(self):
+        return self.days
 
-    def hang(self):
-        select.select([], [], [])  # concoord: ignore
+    def delay(self):
+        self.days += 30
 
-    def announce(self):
-        concoord.emit(self.content)
 
-    @concoord.atomic
-    def pack_all(self, names, size):
-        for name in names:
-            concoord.get(Parcel, name).pack(size)
+@concoord.atomic
+class Depot:
+    __concoord_needs__ = Parcel, Sender
 
-    @concoord.atomic
-    def remove_all(self, names):
-        for name in names:
-            concoord.remove(concoord.get(Parcel, name))
+    def fill(self, count):
+        for number in range(count):
+            concoord.get(Parcel, number).set(days=number % 20, tags=["a", "b"][: 1 + number % 2])
 
-    def __concoord_removing__(self):
-        if concoord.object_name() == "kept":
-            raise concoord.exception.RefusedError("it is needed")
+    def delay_all(self):
+        for row in concoord.find(Parcel.by_days):
+            concoord.get(Parcel, row.name).delay()
+
+    @concoord.readonly
+    def count_of(self, sender):
+        return concoord.count(Parcel.by_sender, sender)

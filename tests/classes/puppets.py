@@ -202,6 +202,8 @@ if hasattr(concoord, "Index"):  # release 2.1 lacks it
     class Indexed(Hooked):
         by_code = concoord.Index("code", unique=True)
         by_place = concoord.Index("room", "sizes.height")
+        # The workers of earlier releases must store the same entries, and 2.2 lacks this option.
+        by_place.keep_none = False
 
         def __init__(self, program=()):
             self.code, self.room, self.sizes = None, "hall", {"height": 1}

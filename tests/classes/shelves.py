@@ -5,7 +5,7 @@ import concoord
 
 class Shelf:
     by_code = concoord.Index("code", unique=True)
-    by_place = concoord.Index("room", "data.height")
+    by_place = concoord.Index("room", "data.height", keep_none=False)
 
     def __init__(self):
         self.code, self.room, self.data = None, "hall", {"height": None}

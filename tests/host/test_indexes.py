@@ -55,7 +55,7 @@ def names(rows):
 def test_search_selects_orders_and_continues(users):
     guests = functools.partial(users.find, User.by_role, Role.GUEST)
     assert [names(it) for it in (guests(), guests(30), guests(stop=30))] == [
-        "bob ann cy",
+        "di bob ann cy",
         "ann cy",
         "bob",
     ]
@@ -64,7 +64,7 @@ def test_search_selects_orders_and_continues(users):
     concoord.remove(users.get(User, "cy"))
     with pytest.raises(ValueError, match="no cursor"):
         list(users.find(User.by_email, after=last.cursor))
-    assert names(guests(reverse=True, after=last.cursor)) == "ann bob"
+    assert names(guests(reverse=True, after=last.cursor)) == "ann bob di"
     assert (users.count(User.by_email), users.count(User.by_email, start="b", stop="d")) == (3, 1)
 
 

@@ -3,17 +3,12 @@
 import asyncio
 import contextlib
 import datetime as dt
-import json
-import subprocess
 
 import pytest
 from blog import Post
-from support.browser import gateway
-from support.dev import CONCOORD
 
 import concoord
 import concoord.aio
-from concoord.exception import ConcoordWarning
 from concoord.testing import Cluster, LocalObjects
 
 pytestmark = pytest.mark.filterwarnings("error::concoord.exception.ConcoordWarning")
@@ -52,7 +47,7 @@ def miss(proxy, key):
 
 
 @pytest.mark.parametrize(("stored", "other", "text"), CLASHES)
-def test_first_key_of_another_kind_warns(stored, other, text):
+def test_key_of_another_kind_is_refused(stored, other, text):
     objects = LocalObjects(Post)
     first = objects.get(Post, "first")
     first.put(stored)
@@ -64,18 +59,15 @@ def test_first_key_of_another_kind_warns(stored, other, text):
         lambda: first.put(other),
         lambda: objects.get(Post, "second").set(other),
     ):
-        with pytest.warns(ConcoordWarning, match=text):
+        with pytest.raises(TypeError, match=text):
             use()
-    # Both kinds are stored now.
-    first.put(other)
-    objects.get(Post, "third").set(other)
-    assert first.count(other) == 2
+    assert objects.distinct(Post.by_key) == [stored]
 
 
 @pytest.mark.parametrize(
     "keys", [[1, 2.5, False, -3], [(1, 2), (1, 2, 3), (1,), ()], [("age", 3), ("name", "x")]]
 )
-def test_keys_that_python_can_compare_cause_no_warning(keys):
+def test_keys_that_python_can_compare_are_accepted(keys):
     objects = LocalObjects(Post)
     for number, key in enumerate(keys):
         assert not objects.find(Post.by_key, key)
@@ -89,39 +81,11 @@ def test_only_object_of_an_index_may_change_its_kind():
     only.set(42)
 
 
-def test_later_attribute_of_an_index_warns():
+def test_later_attribute_of_an_index_is_checked():
     objects = LocalObjects(Post)
     objects.get(Post, "a").set("42", "group")
-    with pytest.warns(ConcoordWarning, match="a search in Post.by_pair"):
-        assert objects.find(Post.by_pair, "group", 42) == []
-
-
-def test_warning_reaches_each_kind_of_caller(cluster, session):
-    post(session, "a").put("42")
-    post(session, "a").set("42")
-
-    def in_transaction():
-        with session.transaction() as block:
-            post(session, "a").count(42)
-        assert block.results == [0]
-
-    async def in_task():
-        async with concoord.aio.proxy_for(Post)(cluster.address, name="a") as proxy:
-            assert await proxy.count(42) == 0
-
-    for use in (
-        lambda: list(session.find(Post.by_key, 42)),
-        lambda: session.count(Post.by_key, 42),
-        lambda: miss(post(session, "a"), 42),
-        in_transaction,
-        lambda: asyncio.run(in_task()),
-        lambda: post(session, "a").put(42),
-        lambda: post(session, "b").set(42),
-    ):
-        with pytest.warns(ConcoordWarning, match="a number where stored keys have a str"):
-            use()
-    record, *_ = concoord.history(post(session, "b"))
-    assert (record.status, record.value) == ("returned", None)
+    with pytest.raises(TypeError, match=r"a search in Post\.by_pair"):
+        objects.find(Post.by_pair, "group", 42)
 
 
 def test_search_is_true_if_it_finds_anything(session):
@@ -138,23 +102,3 @@ def test_search_is_true_if_it_finds_anything(session):
         return [it.name async for it in rows] if rows else None
 
     assert [asyncio.run(names(it)) for it in ("ada", "bob")] == [["a"], None]
-
-
-def test_warning_reaches_the_gateway_and_the_command(cluster, session):
-    post(session, "a").put("42")
-    post(session, "a").set("42")
-    text = "a number where stored keys have a str"
-
-    def reply(api, method, key):
-        with contextlib.closing(api.send("POST", f"call/Post/{method}?name=a", [key])) as sent:
-            return json.load(sent.getresponse())
-
-    with gateway(cluster.address) as api:
-        assert "warnings" not in reply(api, "count", "42")
-        assert text in reply(api, "count", 42)["warnings"][0]
-        assert text in reply(api, "item", 42)["warnings"][0]
-    words = "call", "-b", cluster.address, "--class=Post", "--name=a", "count", "[42]"
-    assert (
-        text
-        in subprocess.run([*CONCOORD, *words], capture_output=True, text=True, check=True).stderr
-    )

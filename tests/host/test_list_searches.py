@@ -6,15 +6,14 @@ import json
 from urllib.parse import urlencode
 
 import pytest
-from lending import Author, Book, Desk, Loan, Publisher
+from lending import Author, Book, Desk, Loan
 from support.cluster import Cluster
 from support.dev import Api
 from support.frames import WorkerProcess
 
 import concoord
 from concoord import Index, aio, any_of, each
-from concoord._tools.check import main as check
-from concoord.exception import ConcoordWarning, DuplicateError, TooLargeError
+from concoord.exception import DuplicateError, TooLargeError
 from concoord.testing import LocalObjects
 
 BOOKS = {
@@ -99,27 +98,6 @@ def test_any_of_takes_ten_thousand_distinct_values(db):
     assert names(db.find(Book.by_author, any_of(["cy"] * 900), any_of([3, 3.0] * 400))) == "b4"
 
 
-def test_search_by_a_reference_warns_of_children_with_the_other_spelling():
-    db = fill(LocalObjects(Desk))
-    for name in 7, 8:
-        db.get(Publisher, name).touch()
-    db.get(Book, "b1").set(publisher=7)
-    db.get(Book, "b2").set(publisher=8)
-    assert db.count(Book.by_publisher, 7) == 1
-    with pytest.warns(ConcoordWarning, match="misses children"):
-        assert names(db.find(Book.by_publisher, any_of([8, "7"]))) == "b2"
-    with pytest.warns(ConcoordWarning, match="a new key"):
-        db.get(Book, "b3").set(publisher="7")
-    for spelling, found in {7: "b1", "7": "b3"}.items():
-        with pytest.warns(ConcoordWarning, match=r"Book\.by_publisher misses children"):
-            assert names(db.find(Book.by_publisher, spelling)) == found
-    with pytest.warns(ConcoordWarning, match="misses children"):
-        assert db.count(Book.by_tag, "gin", where=[(Book.by_publisher, 7)]) == 1
-    # The tests turn each other warning into an error.
-    assert names(db.find(Book.by_publisher, any_of([7, "7"]))) == "b1 b3"
-    assert names(db.find(Book.by_publisher, 8)) == "b2"
-
-
 def test_none_is_a_value_and_a_prefix_selects_texts(db):
     assert names(db.find(Book.by_title, None)) == "b4"
     assert db.distinct(Book.by_title) == [None, "Tea", "Team", "Tin"]
@@ -154,9 +132,9 @@ def test_wrong_search_is_an_error(db, values, options, error):
         list(db.find(Book.by_author, *values, **options))
 
 
-def test_condition_of_another_kind_warns(db):
-    with pytest.warns(ConcoordWarning, match=r"Book\.by_tag has a number"):
-        assert db.count(Book.by_author, where=[(Book.by_tag, 7)]) == 0
+def test_condition_of_another_kind_is_refused(db):
+    with pytest.raises(TypeError, match=r"Book\.by_tag has a number"):
+        db.count(Book.by_author, where=[(Book.by_tag, 7)])
 
 
 @pytest.mark.parametrize(
@@ -184,7 +162,6 @@ def test_wrong_declaration_is_an_error(attributes, options, error):
 
 class Account:
     by_email = Index("email", "deleted_at", unique=True, keep_none=True)
-    by_box = Index("email", "deleted_at")
 
     def __init__(self, email):
         self.email, self.deleted_at = email, None
@@ -201,13 +178,6 @@ def test_none_counts_for_a_unique_index():
     old.delete(5)
     db.get(Account, "new", email="ada@x")
     assert db.one(Account.by_email, "ada@x", None) == db.get(Account, "new")
-
-
-def test_check_notes_an_optional_attribute_after_the_first(capsys):
-    assert check([f"{__name__}.Account"]) == 0
-    notes = capsys.readouterr().err
-    assert "while deleted_at is None, by_box leaves an object out" in notes
-    assert "by_email" not in notes
 
 
 class Wide:

@@ -17,7 +17,7 @@ from support import frames
 from support.frames import CallInfo, Emitted, Raised, WorkerProcess
 
 from concoord import any_of
-from concoord._base.index import indexes_of
+from concoord._base.index import indexes_of, keeps_none_at
 from concoord._base.search import AnyOf, Search
 
 SEEDS = int(os.environ.get("WORKER_SEEDS", "100"))
@@ -107,8 +107,6 @@ class Model:
         old = dict(book)
         book.update(fields or {})
         changed = {it for it in PARENTS if book[it] != old[it]}
-        if (book["year"] is None) != (old["year"] is None):
-            changed.add("author")
         codes = [code for it in self.books.values() for code in set(it["codes"] or ()) - {None}]
         if len(set(codes)) < len(codes) or not all(self.has_parent(book, it) for it in changed):
             raise RefusedError
@@ -120,7 +118,8 @@ class Model:
                 for at, it in enumerate(index.attributes)
             ]
             for key in itertools.product(*columns):
-                if (index.keep_none or None not in key) and all(map(matches, key, values)):
+                is_kept = all(keeps_none_at(index, at) for at, it in enumerate(key) if it is None)
+                if is_kept and all(map(matches, key, values)):
                     yield key[len(values) :], name
 
     def rows(self, index, values, where, start=None, stop=None, prefix=None):
@@ -203,8 +202,8 @@ def random_paths(rng):
 
 def random_values(rng, index, least):
     values = []
-    for attribute in index.attributes[: rng.randint(least, len(index.attributes))]:
-        choices = [*VALUES[attribute], *[None] * index.keep_none]
+    for at, attribute in enumerate(index.attributes[: rng.randint(least, len(index.attributes))]):
+        choices = [*VALUES[attribute], *[None] * keeps_none_at(index, at)]
         several = any_of(rng.choices(choices, k=rng.choice([0, 2, 3, 3, 30])))
         # Allow only one long `any_of`, because a search limits the number of their combinations.
         is_several = rng.random() < 0.5 and not any(
@@ -245,7 +244,7 @@ class Replica:
             call = self.worker.number, ("__concoordfind__", (), arguments, CallInfo())
             outcome = self.worker.ask(frames.read([call], of=of))[1][0][1]
             assert not isinstance(outcome, Raised), outcome
-            page, cursor = outcome
+            page, cursor, *_ = outcome
             found += [page] if search.counts else page
             if cursor is None:
                 return found

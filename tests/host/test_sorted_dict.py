@@ -208,11 +208,9 @@ def test_it_stays_in_its_object(run):
         run(lambda it: it.items.clear(), "read")
 
 
-@pytest.mark.filterwarnings("ignore::concoord.exception.ConcoordWarning")
 def test_bound_must_be_comparable_with_a_key(run):
     def select(box):
-        box.items |= {"a": "text"}
-        assert box.items.keys(start=2, limit=5) == [2, "a"]
+        assert box.items.keys(start=2, limit=5) == [2]
         box.items.keys(stop=dt.date.min)
 
     with pytest.raises(TypeError, match="can't be compared with keys such as 1"):

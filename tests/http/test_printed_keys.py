@@ -17,8 +17,6 @@ from support.dev import Api
 
 import concoord
 
-pytestmark = pytest.mark.filterwarnings("ignore::concoord.exception.ConcoordWarning")
-
 NOON = dt.datetime(2026, 1, 31, 12, 0, 0, 5, tzinfo=dt.UTC)
 SCALARS = [
     *[0, 42, -7, True, 2**70, 2**53 + 1, 0.1, -52.52, 1e300, 5e-324, math.inf, -math.inf],

@@ -96,7 +96,9 @@ fn select_page(
     let form = ResultForm::parse(plain.as_deref())?;
     find.reverse = flag("reverse", reverse.as_deref())?;
     find.limit = Some(limit);
-    find.offset = offset.map_err(|_| bad_request("offset must be a number from 0 on"))?;
+    let offset = offset.map_err(|_| bad_request("offset must be a number from 0 on"))?;
+    // A client gets the next page by adding `after` to the same URL.
+    find.offset = if after.is_some() { 0 } else { offset };
     find.after = after;
     find.is_plain = form == ResultForm::Plain;
     Ok(form)

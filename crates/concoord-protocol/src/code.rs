@@ -12,6 +12,7 @@ use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::address::Address;
+use crate::code_notes::INDEX_ENTRIES;
 use crate::error::ExternalError;
 use crate::fingerprint::{Fingerprint, RULE};
 use crate::interface::Interface;
@@ -233,7 +234,8 @@ impl ClassChanges {
     #[must_use]
     pub fn migrated_classes(&self, old: &Code, new: &Code) -> Vec<String> {
         // Each class may store values of any module. Only additions are sure to change no value.
-        let has_changed = changed_parts(old, new).next().is_some();
+        let has_changed = changed_parts(old, new).next().is_some()
+            || old.sources.get(INDEX_ENTRIES) != new.sources.get(INDEX_ENTRIES);
         let mut classes = old.classes();
         classes.retain(|class| !self.removed.contains(class) && !new.is_absent(class));
         // The records of a class that returns may be from any earlier code.

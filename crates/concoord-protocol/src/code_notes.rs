@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::code::{Code, Sources};
+use crate::code::{Code, READY_MADE_FOLDER, Sources};
 
 const NOTES: &str = "concoord/notes/";
 
@@ -15,6 +15,10 @@ pub const RUN_MIGRATIONS: &str = "concoord/notes/run_migrations.py";
 
 /// The note with the digests of earlier versions of the source files. `concoord upgrade` writes it.
 pub const EARLIER_FILES: &str = "concoord/notes/earlier_files.py";
+
+/// The note of all code from release 3.0 on. Without it, `None` in any attribute leaves an object out of
+/// an index.
+pub const INDEX_ENTRIES: &str = "concoord/notes/index_entries.py";
 
 /// The folder of the *outlines*. An outline describes the classes of one module as data, such as the
 /// fields of a dataclass. With the outlines, objects can be converted although their old code no longer
@@ -53,6 +57,16 @@ impl Code {
     /// `module` is the path of the module without `.py`.
     fn has_outline(&self, module: &str) -> bool {
         self.sources.contains_key(&format!("{OUTLINES}{module}.py"))
+    }
+
+    /// Returns whether the user's files may declare indexes that have their entries by the rule of an
+    /// earlier release: see [`INDEX_ENTRIES`]. Only a worker can tell whether they do.
+    #[must_use]
+    pub fn may_have_old_indexes(&self) -> bool {
+        let is_of_user = |file: &String| {
+            file.strip_suffix(".py").is_some_and(|it| !it.starts_with(READY_MADE_FOLDER))
+        };
+        !self.sources.contains_key(INDEX_ENTRIES) && self.sources.keys().any(is_of_user)
     }
 
     /// Returns whether the code has any note.

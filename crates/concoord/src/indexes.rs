@@ -137,6 +137,9 @@ pub struct Row {
     pub cursor: String,
     /// With [`Find::fields`]: each path that the object has, with its value.
     pub fields: Option<Vec<(String, Value)>>,
+    /// Identifies the item of `each`, if the search has several pages and a row for each item. An
+    /// object whose key changes may come again on a later page, with the same name and item.
+    pub item: Option<String>,
 }
 
 impl Find {
@@ -211,14 +214,18 @@ impl Fields {
 
 impl Page {
     pub(crate) fn read(page: Value) -> Result<Self, Error> {
-        let [rows, next] = fields(page)?;
-        let rows = items(rows)?.into_iter().map(Row::read);
+        let mut parts = items(page)?;
+        let of_rows = parts.drain(parts.len().min(2)..).next().map(items).transpose()?;
+        let mut of_rows = of_rows.into_iter().flatten();
+        let [rows, next] = fields(Value::List(parts))?;
+        let rows = items(rows)?.into_iter();
+        let rows = rows.map(|row| Row::read(row, of_rows.next().and_then(|item| item.to())));
         Ok(Self { rows: rows.collect::<Result<_, _>>()?, next: next.to() })
     }
 }
 
 impl Row {
-    fn read(row: Value) -> Result<Self, Error> {
+    fn read(row: Value, item: Option<String>) -> Result<Self, Error> {
         let mut parts = items(row)?;
         let paths = match parts.pop_if(|last| matches!(last, Value::Map(_))) {
             Some(Value::Map(pairs)) => {
@@ -231,7 +238,7 @@ impl Row {
         else {
             return Err(malformed());
         };
-        Ok(Self { name, key: items(key)?, result, cursor, fields: paths })
+        Ok(Self { name, key: items(key)?, result, cursor, fields: paths, item })
     }
 }
 
@@ -266,7 +273,7 @@ impl ValuePage {
 
 /// A dict with the fields of the row. It has the key `fields` only if the search asked for fields.
 impl From<Row> for Value {
-    fn from(Row { name, key, result, cursor, fields }: Row) -> Self {
+    fn from(Row { name, key, result, cursor, fields, .. }: Row) -> Self {
         let mut pairs = vec![
             ("name".into(), name.into()),
             ("key".into(), Self::List(key)),

@@ -25,6 +25,9 @@ INSTALLED_MIGRATIONS = f"{_FOLDER}installed_migrations.py"
 RUN_MIGRATIONS = f"{_FOLDER}run_migrations.py"
 """All migrations that have run. A rollback keeps this note."""
 
+INDEX_ENTRIES = f"{_FOLDER}index_entries.py"
+"""Marks code whose indexes keep `None`. See `_host/old_versions/version5_indexes.py`."""
+
 FINDINGS = f"{_FOLDER}findings.py"
 """What a comparison with the installed code has found. `next_code.rs` takes this note out."""
 

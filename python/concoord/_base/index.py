@@ -72,7 +72,7 @@ class Index:
         /,
         *further: str | Each,
         unique: bool = False,
-        keep_none: bool = False,
+        keep_none: bool | None = None,
         references: type | str | None = None,
         on_remove: Literal["refuse", "cascade"] = "refuse",
     ) -> None:
@@ -87,7 +87,8 @@ class Index:
             unique: Whether each key may belong to only one object. A call that would give the key
                 to a second object is undone, and raises `DuplicateError`.
             keep_none: Whether to index an object that has `None` in one of the attributes. By
-                default, the index leaves that object out.
+                default, only `None` in the first attribute leaves the object out, and a key with
+                `None` is never a duplicate. With `True`, `None` is a value like any other.
             references: A class, or its name, which makes the index a foreign key. The first
                 attribute must then be `None` or the name of an object of that class, the parent. A
                 call that names a missing parent is undone, and raises `BrokenReferenceError`.
@@ -105,7 +106,7 @@ class Index:
             raise ValueError("an index may have only one attribute with each")
         self.each_position = next(iter(positions), None)
         check_type("unique", unique, bool, "a bool")
-        check_type("keep_none", keep_none, bool, "a bool")
+        check_type("keep_none", keep_none, bool | None, "a bool")
         check_type("references", references, type | str | None, "a hosted class, or its name")
         if on_remove not in ("refuse", "cascade"):
             raise ValueError(f"on_remove must be 'refuse' or 'cascade', not {on_remove!r:.80}")
@@ -149,6 +150,11 @@ if TYPE_CHECKING:
         """Tells type checkers the class of the objects in an index."""
 
         owner: type[T]
+
+
+def keeps_none_at(index: Index, position: int) -> bool:
+    """Return whether an index has the objects whose attribute at `position` is `None`."""
+    return position > 0 if index.keep_none is None else index.keep_none
 
 
 def indexes_of(cls: type) -> dict[str, Index]:

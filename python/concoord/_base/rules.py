@@ -166,6 +166,10 @@ class Rules:
     """A field that the receiver's class lacks is kept, or the value is refused."""
     sends_frozendicts: bool = _since(6)
     """A `frozendict` can be sent, and the values in its copy refuse changes."""
+    refuses_mixed_keys: bool = _since(6)
+    """A key of another kind than the stored ones raises. In a reference, `7` equals `"7"`."""
+    has_complete_searches: bool = _since(6)
+    """A search refuses an index that awaits its rebuild, and names the item of `each` in a row."""
 
 
 def _of(version: int) -> Rules:

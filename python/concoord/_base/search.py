@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict
 
 from concoord._base import rules
 from concoord._base.argument_types import check_type
-from concoord._base.index import AN_INDEX, Index
+from concoord._base.index import AN_INDEX, Index, keeps_none_at
 from concoord._base.old_names import keep_old_name
 from concoord._base.paths import Path
 from concoord._concoord import index_key, sort_key
@@ -382,8 +382,9 @@ def _with_lists(index: Index | str | type, values: Sequence[object]) -> tuple[An
 
 def check_none(index: Index, values: tuple[Any, ...]) -> None:
     """Raise `TypeError` if a search asks for `None`, but the index omits objects with `None`."""
-    items = (item for it in values for item in (it if type(it) is list else (it,)))
-    if not index.keep_none and any(it is None for it in items):
+    omitting = (it for at, it in enumerate(values) if not keeps_none_at(index, at))
+    items = (item for it in omitting for item in (it if type(it) is list else (it,)))
+    if any(it is None for it in items):
         advice = ": give it keep_none=True" if rules.current.has_list_searches else ""
         raise TypeError(f"an index leaves out the objects with None, so it can't find them{advice}")
 

@@ -20,7 +20,7 @@ class Pages(abc.ABC):
     `is_awaited` is set.
     """
 
-    __slots__ = ("_has_rows", "_page", "_search", "_size")
+    __slots__ = ("_has_rows", "_page", "_search", "_seen", "_size")
 
     def __init__(self, search: Search) -> None:
         """Take a search that `Search.of` has checked."""
@@ -28,17 +28,19 @@ class Pages(abc.ABC):
         self._size = CALLED_ROWS if search.call and search.limit is None else PAGE_ROWS_MAX
         self._page: collections.deque[Any] = collections.deque()
         self._has_rows = False
+        self._seen: set[object] = set()
+        """The rows of earlier pages: each is a name, or a name with an item of `each`."""
 
     @abc.abstractmethod
     async def _read(self, search: Search, is_awaited: bool) -> Any:
-        """Send one request. Return its results, and the cursor if more results follow."""
+        """Send one request, and return the reply of `search_results.reply_to_client`."""
 
     async def _has_next(self, *, is_awaited: bool) -> bool:
         """Return whether `_page` has a result. Read the next page if `_page` is empty."""
         while not self._page and (search := self._search).limit != 0:
             size = min(search.limit or self._size, self._size)
             try:
-                page, cursor = await self._read(search._replace(limit=size), is_awaited)
+                page, cursor, *items = await self._read(search._replace(limit=size), is_awaited)
             except ResultTooLargeError:
                 if size == 1:
                     raise
@@ -48,11 +50,22 @@ class Pages(abc.ABC):
                 page = [await self._pair(search, ValueCount(*it), is_awaited) for it in page]
             # Another task may have read the same page meanwhile.
             if search is self._search:
+                if (cursor or self._seen) and search.index_name and not search.is_distinct:
+                    page = self._unseen(page, *items)
                 self._page.extend(page if search.is_distinct else search.rows(page))
                 self._has_rows |= bool(page)
                 left = search.limit and search.limit - len(page)
                 self._search = search._replace(after=cursor, offset=0, limit=left if cursor else 0)
         return bool(self._page)
+
+    def _unseen(self, page: list[Any], items: list[str] | None = None) -> list[Any]:
+        """Drop the rows of earlier pages. A row comes again if its key has moved ahead."""
+        names = [row[0] for row in page]
+        identities: list[Any] = names if items is None else list(zip(names, items, strict=True))
+        if not self._seen.isdisjoint(identities):
+            page = [row for row, it in zip(page, identities, strict=True) if it not in self._seen]
+        self._seen.update(identities)
+        return page
 
     async def _all(self, *, is_awaited: bool) -> list[Any]:
         """Return the remaining rows or distinct values."""

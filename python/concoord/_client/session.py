@@ -338,9 +338,9 @@ class Session:
         3 bob
 
         Rows come in the order of their keys, and then of their names. The loop reads the rows in
-        pages, and may miss or repeat an object whose key changes between two pages. With a `limit`
-        of at most 1,000, all rows are from one moment, if they fit into 4 MiB. With `fields`, their
-        objects must also fit into 2 MiB.
+        pages. It never repeats a row, but may miss an object whose key changes between two pages.
+        With a `limit` of at most 1,000, all rows are from one moment, if they fit into 4 MiB. With
+        `fields`, their objects must also fit into 2 MiB.
 
         Args:
             index: An `Index`, its dotted name such as `"shop.Order.by_customer"`, or a class.

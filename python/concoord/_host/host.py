@@ -19,9 +19,10 @@ from concoord._base.unrecorded import unrecorded_methods
 from concoord._concoord import JSON_MARK, Contents
 from concoord._host import arguments
 from concoord._host.arguments import Arguments
-from concoord._host.code import absent_classes, ready_made_files
+from concoord._host.code import absent_classes, inherited_indexes, ready_made_files
 from concoord._host.json.methods import JsonMethods
 from concoord._host.json.results import plain, plain_outcome
+from concoord._host.old_versions import version5_indexes
 from concoord._host.platform_parts import platform_parts
 from concoord._host.runtime import (
     blas,
@@ -189,6 +190,8 @@ class Host:
         interfaces, fingerprint, files = code
         if sources is None and (self._installed or not self._has_stored_code):
             self._refuse_lost_state(files)
+            classes = {name: it.cls for name, it in self.hosted.items()}
+            inherited_indexes.check(classes, files, self._installed)
         if sources is None or self._is_converting or self._is_renewing:
             from concoord._host.migration import outlines  # most workers never need it
 
@@ -209,7 +212,11 @@ class Host:
         # Warn only about new local code. The cluster's stored code got its warnings when it was
         # installed.
         warnings = self.hosted.warnings() if sources is None else []
-        needs_renewal = sources is not None and bool(ready_made_files.changed_in(files))
+        indexes = (it.index for hosted in self.hosted.values() for it in hosted.key_readers)
+        needs_renewal = sources is not None and (
+            bool(ready_made_files.changed_in(files))
+            or any(map(version5_indexes.awaits_rebuild, indexes))
+        )
         return Loaded(interfaces, fingerprint, files, warnings, platform, needs_renewal)
 
     def _refuse_lost_state(self, files: dict[str, bytes]) -> None:
@@ -459,7 +466,7 @@ class Host:
             search = search._replace(args=args)
         cls = hosted.cls
         searched = search_plans.index_named(cls, search.index_name) if search.index_name else cls
-        page = search_results.read_page(searched, search, is_for_client=True)
+        page = search_results.reply_to_client(searched, search)
         return plain(page) if search.is_plain else page
 
     def fit_arguments(

@@ -34,6 +34,7 @@ from concoord._client.search_pages import Pages
 from concoord._concoord import TRANSACTION_CALLS_MAX, LocalDriver, decode
 from concoord._host import findings
 from concoord._host.arguments import Arguments, fit_local
+from concoord._host.code import inherited_indexes
 from concoord._host.code.classes import Classes, HostedClass
 from concoord._host.code.fingerprint import KnownModules, with_own_imports
 from concoord._host.host import Host
@@ -220,6 +221,7 @@ class LocalObjects:
         self._step = self._clock_ms = 0
         hosted = Classes({name: HostedClass(name, cls) for cls, name in self._names.items()})
         hosted.resolve_references()
+        inherited_indexes.check({name: it.cls for name, it in hosted.items()}, {}, None)
         findings.report(findings.LOCAL_TITLE, hosted.warnings())
         sentinels.find_in(with_own_imports(hosted.modules()))
         self._hosted = hosted

@@ -32,7 +32,6 @@ from concoord._host.runtime.scope import Separate
 from concoord._host.state.serializer import SNAPSHOT, ObjectSerializer, describe
 from concoord._tools import check_state, check_timers
 from concoord._tools.check_get import Gets
-from concoord._tools.check_optional import may_be_none
 from concoord._tools.check_rules import (
     EFFECTS,
     REMEDIES,
@@ -159,24 +158,12 @@ def _notes(cls: type) -> Iterator[Finding]:
             yield from _report(program, node, "decimal", problem)
     yield from _known_secrets(program)
     yield from _unstable_jobs(program)
-    yield from _left_out(program, cls)
     if hasattr(cls, LOST_HOOK) and not lost_hook_replacement(cls):
         problem = (
             f"note: because of {LOST_HOOK}, every object of {cls.__name__} is loaded and written "
             "whenever any client ends"
         )
         yield from _report(program, _definition(program, LOST_HOOK), "lost", problem)
-
-
-def _left_out(program: Program, cls: type) -> Iterator[Finding]:
-    for name, index in indexes_of(cls).items():
-        for attribute in () if index.keep_none else index.attributes[1:]:
-            if may_be_none(program, attribute):
-                problem = (
-                    f"note: while {attribute} is None, {name} leaves an object out, also in a "
-                    f"search by {index.attributes[0]} alone"
-                )
-                yield from _report(program, _definition(program, name), "none", problem)
 
 
 def _known_secrets(program: Program) -> Iterator[Finding]:

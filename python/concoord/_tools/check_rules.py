@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 
 REMEDIES = {
     "index": "Name attributes that the object stores, and that hold keys or None.",
-    "none": "Give the index keep_none=True, or store a value other than None.",
     "host": "Get the value in the client, and pass it as an argument.",
     "clock": "Use datetime.now(), which is the same on all replicas, and compare with it yourself.",
     "address": "Identify objects by a counter or by uuid.uuid4().",

@@ -23,7 +23,7 @@ class Kind(enum.IntEnum):
     """The first byte of a sort key. Values that Python can't compare have this order."""
 
     NONE = 0x08
-    """Only for a whole value in an index with `keep_none`."""
+    """Only for a whole value in an index."""
     NUMBER = 0x10
     TEXT = 0x20
     BYTES = 0x28

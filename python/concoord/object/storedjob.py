@@ -90,8 +90,8 @@ ATTEMPTS_KEPT = 50
 class StoredJob:
     """A job of a queue. Only `Jobs` uses it."""
 
-    # A job that has not been started is rightly left out.
-    by_state = concoord.Index("queue_name", "state", "order")  # concoord: ignore
+    # This leaves out a job that has not been started.
+    by_state = concoord.Index("queue_name", "state", "order", keep_none=False)
 
     origin: str | None = None
     """What has started the job, if that would start it again after a restore."""

@@ -356,7 +356,8 @@ impl EntryEffects<'_> {
         if self.is_renewing {
             let text = format!(
                 "the ready-made classes, such as Jobs, still have the source of another release, and may \
-                 refuse new clients. The leader will try again to update them. The cause: {error}"
+                 refuse new clients. Indexes of that release may refuse searches. The leader will try again \
+                 to update them. The cause: {error}"
             );
             self.actions.note(Level::ERROR, text);
         } else if *error == UpgradeError::Rehearsed {

@@ -42,6 +42,8 @@ impl Method {
 pub(crate) struct Index {
     pub(crate) name: String,
     pub(crate) is_unique: bool,
+    /// Whether a key with `None` can be a duplicate in a unique index.
+    pub(crate) is_none_unique: bool,
     pub(crate) attribute_count: usize,
     pub(crate) reference: Option<Reference>,
     pub(crate) python: KeyReader,
@@ -62,6 +64,7 @@ impl Index {
         Ok(Self {
             name: reader.getattr("name")?.extract()?,
             is_unique: reader.getattr("is_unique")?.extract()?,
+            is_none_unique: reader.getattr("is_none_unique")?.extract()?,
             attribute_count: reader.getattr("attribute_count")?.extract()?,
             reference: reader.getattr("reference")?.extract()?,
             python: KeyReader(reader.unbind()),

@@ -60,7 +60,7 @@ pub(crate) fn update(
         change.delete_old(objects);
         for new in change.added() {
             if !change.old.iter().any(|old| sort_key::has_kinds_of(old, &new.sort_key)) {
-                warn_of_kind(objects, class, index, new)?;
+                check_kind(objects, class, index, new)?;
             }
         }
         change.add_new(objects)?;
@@ -262,11 +262,14 @@ fn joined_keys(entries: &[Entry<'_>]) -> Vec<u8> {
 /// Checks whether a unique index already has the key of `entry`. If so, returns the record key of
 /// the existing entry, without the object's name at its end.
 fn taken_key(objects: &Objects, key: &Key, index: &Index, entry: &Entry<'_>) -> Option<Bytes> {
-    if !index.is_unique {
+    if !index.is_unique || (!index.is_none_unique && entry.values.iter().any(|it| it.is_none())) {
         return None;
     }
     let common = keys::index_entry(&index.name, &entry.sort_key, "");
     if !names(objects, &key.class, &common, 1).is_empty() {
+        return Some(common);
+    }
+    if let Some(common) = taken_in_other_spelling(objects, key, index, entry) {
         return Some(common);
     }
     if !sort_key::may_have_zone(&entry.sort_key) {
@@ -285,6 +288,31 @@ fn taken_key(objects: &Objects, key: &Key, index: &Index, entry: &Entry<'_>) -> 
     })
 }
 
+/// As [`taken_key`], for an object that has the key of `entry` but spells the name of the parent
+/// differently, such as `"7"` for `7`.
+fn taken_in_other_spelling(
+    objects: &Objects,
+    key: &Key,
+    index: &Index,
+    entry: &Entry<'_>,
+) -> Option<Bytes> {
+    if index.reference.is_none() || !objects.rules().refuses_mixed_keys {
+        return None;
+    }
+    let py = entry.values.py();
+    let (first, rest) = sort_key::split(&entry.sort_key, 1)?;
+    // A value that is no name gets its error when the parent is looked up.
+    let parent = index.python.parent_name(py, &entry.values);
+    let parent = parent.inspect_err(|error| exit_if_out_of_memory(py, error)).ok()??;
+    let spellings = index.python.keys_for_name(py, &parent);
+    let spellings = spellings.inspect_err(|error| exit_if_out_of_memory(py, error)).ok()?;
+    spellings
+        .iter()
+        .filter(|spelling| ***spelling != *first)
+        .map(|spelling| keys::index_entry(&index.name, &[spelling, rest].concat(), ""))
+        .find(|common| names(objects, &key.class, common, 2).iter().any(|it| **it != *key.name))
+}
+
 /// Encodes the values of a stored entry again, and returns the sort key that they have now. It
 /// differs from the stored sort key if the rules of a time zone have changed.
 fn sort_key_now(py: Python<'_>, objects: &Objects, key: &Key, stored: Bytes) -> Option<Vec<u8>> {
@@ -293,15 +321,22 @@ fn sort_key_now(py: Python<'_>, objects: &Objects, key: &Key, stored: Bytes) -> 
     sort_key::joined(pair.get_item(1).ok()?.cast::<PyTuple>().ok()?).ok()
 }
 
-/// Warns the caller of a method if its new key is of another kind than the keys in the index, such
-/// as a number among texts.
-fn warn_of_kind(objects: &Objects, class: &Class, index: &Index, new: &Entry<'_>) -> PyResult<()> {
+/// Fails if a method has left a new key of another kind than the keys in the index, such as a number
+/// among texts. Before cluster version 6, the method's caller only gets a warning.
+fn check_kind(objects: &Objects, class: &Class, index: &Index, new: &Entry<'_>) -> PyResult<()> {
     if !objects.rules().warns_callers || objects.frames().count() == 0 {
         return Ok(());
     }
-    let prefix = keys::index_entry(&index.name, b"", "");
-    match key_kinds::clash(objects, class, &prefix, &new.sort_key) {
-        Some(clash) => index.python.warn_of(new.values.py(), clash),
+    // The name of a parent may have any of its spellings, so compare only what follows it.
+    let has_name = index.reference.is_some() && objects.rules().refuses_mixed_keys;
+    let (name, compared) =
+        sort_key::split(&new.sort_key, usize::from(has_name)).expect("a key has a value");
+    if compared.is_empty() {
+        return Ok(());
+    }
+    let prefix = keys::index_entry(&index.name, name, "");
+    match key_kinds::clash(objects, class, &prefix, compared) {
+        Some(clash) => index.python.report(new.values.py(), clash),
         None => Ok(()),
     }
 }

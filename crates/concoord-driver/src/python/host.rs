@@ -153,7 +153,7 @@ python_class! {
         fn parent_name(values: &Any<'py>) -> Option<String>;
         fn keys_for_name(name: &str) -> Vec<PyBackedBytes>;
         fn refusal(error: &Any<'py>) -> Any<'py>;
-        fn warn_of(clash: Clash);
+        fn report(clash: Clash);
         fn warn_of_shared_key();
         fn earlier_sort_keys(values: &Bound<'py, PyTuple>) -> Vec<PyBackedBytes>;
     }
@@ -378,6 +378,7 @@ pub(crate) struct Rules {
     pub(crate) has_edits: bool,
     pub(crate) obeys_failed_removing_hooks: bool,
     pub(crate) isolates_timers: bool,
+    pub(crate) refuses_mixed_keys: bool,
 }
 
 impl Rules {

@@ -34,6 +34,7 @@ from concoord._host.code.index_keys import readers_of
 from concoord._host.code.lazy_imports import LazyImports
 from concoord._host.code.load import LoadError, add_current_folder, load_class
 from concoord._host.code.references import protect_parents, resolve
+from concoord._host.old_versions import version5_indexes
 from concoord._host.runtime import determinism, sorted_dict
 from concoord._host.runtime.atomic_classes import is_atomic_class
 from concoord._host.runtime.determinism import Code
@@ -318,6 +319,8 @@ class Classes(dict[str, HostedClass]):
         add_current_folder()
         importer = self._importer = Importer(names, sources, is_renewing=is_renewing)
         sys.meta_path.insert(0, importer)
+        if sources is None or is_renewing:
+            code_notes.write(importer.sources, code_notes.INDEX_ENTRIES, {"version": 6})
         before, lazy = frozenset(sys.modules), LazyImports()
         determinism.begin(0, 0)
         determinism.end()
@@ -453,6 +456,8 @@ class Classes(dict[str, HostedClass]):
         code_notes.write(sources, code_notes.FINDINGS, findings)
 
     def _add(self, name: str, cls: type, absent: AbsentClass | None = None) -> Any:
+        if code_notes.INDEX_ENTRIES not in self.sources and not absent:
+            version5_indexes.keep_old_entries(cls)
         hosted = HostedClass(name, cls, absent)
         try:
             with sorted_dict.collecting() as created:

@@ -10,12 +10,14 @@ import inspect
 import sys
 import types
 import typing
-import uuid
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._concoord import index_key, sort_key
+from concoord._base import rules
+from concoord._base.index import keeps_none_at
+from concoord._base.ready_made import is_ready_made
+from concoord._concoord import index_key
 from concoord._host.code.load import LoadError
-from concoord._host.runtime import key_kinds, zoned_keys
+from concoord._host.runtime import key_kinds, parent_spellings, zoned_keys
 from concoord._host.state.model_state import slots_of
 from concoord._values import caller_warnings
 from concoord._values.adapter import annotations_of
@@ -51,6 +53,8 @@ class KeyReader:
         """Raise `LoadError` if the source of the class shows that it lacks an attribute."""
         self.name = self.declared_name = name
         self.is_unique = index.unique
+        self.is_none_unique = index.keep_none is True
+        """Whether a key with `None` can be a duplicate in a unique index."""
         self.index = index
         self.reference: Reference | None = None
         """The foreign key of the index, if any. `references.resolve` sets it."""
@@ -80,7 +84,7 @@ class KeyReader:
         values = []
         for path in self._paths:
             value = _follow(instance, path)
-            if value is None and not index.keep_none:
+            if value is None and not keeps_none_at(index, len(values)):
                 return []
             values.append(value)
         if (at := index.each_position) is None:
@@ -92,7 +96,9 @@ class KeyReader:
         value = _follow(instance, self._paths[position])
         has_items = position == self.index.each_position and value is not None
         values = _items(value) if has_items else [value]
-        return values if self.index.keep_none else [it for it in values if it is not None]
+        if keeps_none_at(self.index, position):
+            return values
+        return [it for it in values if it is not None]
 
     def parent_name(self, values: tuple[Any, ...]) -> str | None:
         """Return the name of the object that an entry refers to."""
@@ -102,15 +108,7 @@ class KeyReader:
             raise self.refusal(TypeError(message))
         return name
 
-    @staticmethod
-    def keys_for_name(name: str) -> list[bytes]:
-        """Return the sort key of each value that names this object."""
-        keys = []
-        for convert in str, int, uuid.UUID:
-            with contextlib.suppress(ValueError):
-                if str(value := convert(name)) == name:
-                    keys.append(sort_key(value))
-        return keys
+    keys_for_name = staticmethod(parent_spellings.sort_keys)
 
     def refusal(self, error: BaseException) -> BaseException:
         """Return the exception for a call that has left its object with an invalid key."""
@@ -119,9 +117,11 @@ class KeyReader:
                 return cls(f"the index {self} can't take the object: {error}")
         return error
 
-    def warn_of(self, clash: Clash) -> None:
-        """Warn the caller of a method that has left a key of another kind than the stored ones."""
-        key_kinds.warn(f"a new key in the index {self}", clash)
+    def report(self, clash: Clash) -> None:
+        """Refuse the call of a method that has left a key of another kind than the stored ones."""
+        # While a ready-made class converts its objects, they have keys of two releases.
+        if not (rules.current.refuses_mixed_keys and is_ready_made(self.index.owner)):
+            key_kinds.report(f"a new key in the index {self}", clash)
 
     earlier_sort_keys = staticmethod(zoned_keys.earlier_sort_keys)
 
@@ -147,8 +147,8 @@ class KeyReader:
 class LeftOutChildren(KeyReader):
     """A hidden index that lists the parents of the objects that a declared index leaves out.
 
-    An object with `None` in a later attribute has no entry in the declared index. Its reference to
-    its parent must still be enforced.
+    A later attribute leaves an object out if it is an empty collection for `each`, or `None` with
+    `keep_none=False`. The object's reference to its parent must still be enforced.
     """
 
     def __init__(self, name: str, index: Index) -> None:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._base import rules, tracebacks
 from concoord._base.interface import signature_of
+from concoord._base.ready_made import is_ready_made
 from concoord._host.code.index_keys import assigned_in
 from concoord._host.runtime.functions import without_atomic
 
@@ -30,12 +31,8 @@ class MigrationError(Exception):
 def hook_of(cls: type) -> str | None:
     """Return the name of a user's method that migrates the objects or items of a class, if any."""
     hooks = (it for it in (MIGRATE, MIGRATE_ITEM) if hasattr(cls, it))
+    # The hooks of the ready-made classes only convert from earlier releases.
     return next((it for it in hooks if not is_ready_made(getattr(cls, it))), None)
-
-
-def is_ready_made(definition: object) -> bool:
-    """Return whether a class or method is ours. Such hooks only convert from earlier releases."""
-    return str(getattr(definition, "__module__", "")).startswith("concoord.object.")
 
 
 def migrate(instance: Any, name: str) -> None:

@@ -14,7 +14,7 @@ import inspect
 import typing
 from typing import TYPE_CHECKING, Any
 
-from concoord._host.migration.checks import is_ready_made
+from concoord._base.ready_made import is_ready_made
 from concoord._host.migration.constants import (
     CONTAINERS,
     definition_of,

@@ -30,6 +30,7 @@ from concoord._host.migration.edits import Earlier, Edit
 from concoord._host.migration.export import Export
 from concoord._host.migration.procedure import migrate_all, open_pipe, restore_error
 from concoord._host.migration.rollback import Direction
+from concoord._host.migration.stored_types import is_renewal_of_other_class
 from concoord._host.runtime import determinism, sorted_dict, zoned_keys
 from concoord._host.runtime.scope import UNCHANGEABLE, Separate
 from concoord._host.state import mappings
@@ -205,6 +206,7 @@ def migrate_page(
         page, definitions, direction, earlier = pickle.load(file)  # noqa: S301 - a worker of this replica wrote this pickle
     class_name, header, objects, items, is_last = page
     classes.check_version()
+    runs_hooks = runs_hooks and not is_renewal_of_other_class(classes[class_name], direction)
     edit = Edit(
         earlier, classes[class_name], direction, is_edited=runs_hooks, is_restoring=is_restoring
     )

@@ -44,7 +44,7 @@ class Direction(enum.Enum):
     DROPPING_VALUES = 3
     """Forward, but fields that the new code lacks are dropped, as in a forced rollback."""
     RENEWAL = 4
-    """Forward, but only the ready-made classes change."""
+    """Forward, but only the ready-made classes and the entries of old indexes change."""
 
     @property
     def runs_migrations(self) -> bool:

@@ -17,13 +17,13 @@ import inspect
 import pickle
 from typing import TYPE_CHECKING, Any
 
-from concoord._base.index import indexes_of
+from concoord._base.index import indexes_of, keeps_none_at
+from concoord._base.ready_made import is_ready_made
 from concoord._host.code.fingerprint import with_own_imports
 from concoord._host.code.syntax import has_same_statements
 from concoord._host.migration.checks import (
     MigrationError,
     accepts,
-    is_ready_made,
     lacked_by_class,
 )
 from concoord._host.migration.edits import Earlier, Edit
@@ -48,7 +48,7 @@ def describe(
 ) -> bytes:
     """Return the facts of the old code, and the reason if it knows that a migration is needed."""
     lines, reason = listed.decode().removesuffix("\n").split("\n"), None
-    if _is_renewal_of_other_class(classes[name], direction):
+    if is_renewal_of_other_class(classes[name], direction):
         lines = [line for line in lines if line.startswith("type concoord.object.")]
     moved = tuple(f"type {layouts.name_of(classes[it].cls)}." for it in renamed)
     facts = _facts(classes, name, lines, direction)
@@ -69,7 +69,7 @@ def compare(classes: Classes, pipe: int) -> None:
     """Read what `describe` has returned. Raise `MigrationError` with a reason to migrate."""
     with open_pipe(pipe) as file:
         name, lines, direction, reason, old, earlier, sources = pickle.load(file)  # noqa: S301 - a worker of this replica wrote this pickle
-    is_edited = not _is_renewal_of_other_class(classes[name], direction)
+    is_edited = not is_renewal_of_other_class(classes[name], direction)
     reasons = Edit(earlier, classes[name], direction).reasons() if is_edited else []
     if (reasons or reason) and sources and has_same_statements(sources, classes.sources):
         reasons = []
@@ -82,10 +82,11 @@ def compare(classes: Classes, pipe: int) -> None:
         raise MigrationError(reason)
 
 
-def _is_renewal_of_other_class(hosted: HostedClass, direction: Direction) -> bool:
+def is_renewal_of_other_class(hosted: HostedClass, direction: Direction) -> bool:
     """Return whether the upgrade changes only ready-made classes, and this class has no such base.
 
-    Its objects then stay as they are, unless they hold values of a changed ready-made class.
+    Its objects then stay as they are, unless they hold values of a changed ready-made class, or
+    an index must be rebuilt.
     """
     return direction is Direction.RENEWAL and not any(map(is_ready_made, hosted.cls.__mro__))
 
@@ -101,7 +102,9 @@ def _facts(
         for part in path.split(".")
     }
     with Apart(), Separate():
-        facts = [] if _is_renewal_of_other_class(hosted, direction) else [*_of_hosted(hosted)]
+        facts = [_of_indexes(hosted)]
+        if not is_renewal_of_other_class(hosted, direction):
+            facts += _of_hosted(hosted)
         for kind, _, rest in (line.partition(" ") for line in lines):
             if kind == "type":
                 facts += _of_type(rest, indexed)
@@ -114,13 +117,17 @@ def _facts(
         return {(subject, repr(value)) for subject, value in facts}
 
 
+def _of_indexes(hosted: HostedClass) -> Fact:
+    indexes = {}
+    for reader in hosted.key_readers:
+        index = reader.index
+        kept = [keeps_none_at(index, at) for at in range(len(index.attributes))]
+        indexes[reader.name] = index.attributes, index.each_position, kept, reader.is_unique
+    return "its list of indexes", sorted(indexes.items())
+
+
 def _of_hosted(hosted: HostedClass) -> Iterator[Fact]:
     cls: Any = hosted.cls
-    indexes = {
-        it.name: (it.index.attributes, it.index.each_position, it.index.keep_none, it.is_unique)
-        for it in hosted.key_readers
-    }
-    yield "its list of indexes", sorted(indexes.items())
     yield (
         "its list of references",
         sorted((it.name, it.reference) for it in hosted.key_readers if it.reference),

@@ -1,9 +1,10 @@
-"""Warns if a key or a searched value differs in kind from the stored keys, as 42 among texts."""
+"""Refuses a key or a searched value of another kind than the stored keys, as 42 among texts."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from concoord._base import rules
 from concoord._values import caller_warnings
 from concoord._values.sort_kinds import Kind
 
@@ -26,9 +27,12 @@ _NAMES = {
 }
 
 
-def warn(subject: str, clash: Clash) -> None:
-    """Warn the caller that a key differs in kind from the stored keys. `subject` has the key."""
-    caller_warnings.add(
+def report(subject: str, clash: Clash) -> None:
+    """Raise `TypeError` for a key of another kind than the stored keys. `subject` has the key."""
+    text = (
         f"{subject} has {_NAMES[Kind(clash['kind'])]} where stored keys have "
         f"{_NAMES[Kind(clash['stored_kind'])]}. These are never equal, and sort apart: convert it"
     )
+    if rules.current.refuses_mixed_keys:
+        raise TypeError(text)
+    caller_warnings.add(text)

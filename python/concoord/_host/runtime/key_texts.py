@@ -17,6 +17,8 @@ import datetime
 import functools
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._base import rules
+from concoord._base.index import keeps_none_at
 from concoord._base.search import ranges_max
 from concoord._concoord import index_key, sort_key
 from concoord._host.runtime import text_forms
@@ -76,6 +78,8 @@ def ranges(index: Index, search: Search, entries: RecordRange) -> list[Range]:
         found = [it for text in texts for it in reader.values(text, places)]
         prefixes = reader.narrowed(found, limit)
     places = [_Place(it, (len(search.values),)) for it in sorted(prefixes)]
+    if search.prefix is not None and rules.current.refuses_mixed_keys:
+        reader.check_prefix(places)
     return [
         Range(
             it.prefix,
@@ -102,7 +106,7 @@ class _Reader:
         A place is a position inside the keys of the index. Its prefix encodes the earlier values.
         """
         found = [it.prefix + key for it in places for key in self._meanings(text, it)]
-        if text == _NULL and self._index.keep_none:
+        if text == _NULL and keeps_none_at(self._index, places[0].path[0]):
             found += (it.prefix + index_key((None,)) for it in places)
         if not found:
             raise self._refusal(text, places[0])
@@ -124,6 +128,15 @@ class _Reader:
         # For numbers, take the smallest reading. A `float` and a `Decimal` that are written with
         # these digits then both count as at or above the bound.
         return min(found) if found[0][0] == Kind.NUMBER else [*stored, *found][0]
+
+    def check_prefix(self, places: list[_Place]) -> None:
+        """Refuse a search by prefix if the stored keys at these places include no string."""
+        examples = [it for place in places for it in self._examples(place)]
+        if not any(isinstance(it, str) for it in examples):
+            raise ValueError(
+                f"a prefix selects only texts, but {self._name(places[0])} has values such as "
+                f"{examples[0]!r:.80}: use start and stop"
+            )
 
     def narrowed(self, prefixes: list[bytes], limit: int = MEANINGS_MAX) -> list[bytes]:
         """Return the prefixes with which some stored entry begins.

@@ -9,18 +9,15 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from concoord._base import rules
 from concoord._base.index import Index, indexes_of
 from concoord._base.search import Search, are_single, check_none
 from concoord._concoord import index_key, sort_key
-from concoord._host.code.index_keys import KeyReader
-from concoord._host.runtime import key_kinds, key_texts
+from concoord._host.old_versions import version5_indexes
+from concoord._host.runtime import key_texts, parent_spellings
 from concoord._host.runtime.functions import running_for
 from concoord._host.runtime.key_texts import Range
-from concoord._host.runtime.sorted_dict import AFTER_NONE, END, check_bound
+from concoord._host.runtime.sorted_dict import AFTER_NONE, END
 from concoord._host.runtime.zoned_keys import joined
-from concoord._values import caller_warnings
-from concoord._values.forwarding import name_text
 
 if TYPE_CHECKING:
     from concoord._concoord import RecordRange
@@ -75,12 +72,13 @@ _indexes_of = functools.lru_cache(maxsize=256)(indexes_of)
 def plan_of(index: Index, search: Search, entries: RecordRange) -> Plan:
     """Return the plan for a search. It starts at the first row, and ignores any cursor."""
     given_count = len(search.values)
-    if _has_only_values(search) and given_count <= len(index.attributes):
+    search = _completed(index, search, entries)
+    if has_only_values(search) and given_count <= len(index.attributes):
         ranges = [Range(joined(search.values), b"", END)]
         filters = []
     else:
         ranges = _ranges(index, search, entries)
-        filters = [_filter(index, it, search.has_texts) for it in _conditions(search)]
+        filters = [_filter(index, it, search.has_texts) for it in conditions_of(search)]
     has_given_each = index.each_position is not None and index.each_position < given_count
     return Plan(
         index.name,
@@ -94,14 +92,24 @@ def plan_of(index: Index, search: Search, entries: RecordRange) -> Plan:
     )
 
 
-def _has_only_values(search: Search) -> bool:
+def _completed(index: Index, search: Search, entries: RecordRange) -> Search:
+    """Return a search that misses no row for which `search` asks, or raise an error."""
+    if index.keep_none is False:
+        version5_indexes.check_complete(index, search)
+    if index.references is None:
+        return search
+    return parent_spellings.with_stored(search, entries)
+
+
+def has_only_values(search: Search) -> bool:
     """Return whether a search selects all rows with one value for each of the first attributes."""
     has_no_bounds = search.start is None and search.stop is None and search.prefix is None
     is_special = search.where or search.has_texts or search.is_distinct
     return has_no_bounds and not is_special and are_single(search.values)
 
 
-def _conditions(search: Search) -> list[Search]:
+def conditions_of(search: Search) -> list[Search]:
+    """Return each condition of `where=` as a search in its own index."""
     return [Search(name, tuple(values)) for name, values in search.where]
 
 
@@ -142,7 +150,9 @@ def _prefixes(values: tuple[Any, ...]) -> list[bytes]:
 
 def _filter(searched: Index, condition: Search, has_texts: bool) -> Filter:
     index = index_named(searched.owner, condition.index_name)
-    ranges = _ranges(index, condition._replace(has_texts=has_texts), entries_of(index))
+    entries = entries_of(index)
+    condition = _completed(index, condition._replace(has_texts=has_texts), entries)
+    ranges = _ranges(index, condition, entries)
     known = _whole_attributes(searched)
     further = _whole_attributes(index)[len(condition.values) :]
     can_look_up = all(it and it in known for it in further)
@@ -156,44 +166,3 @@ def _whole_attributes(index: Index) -> list[str | None]:
     An entry contains only one item of an `each` attribute, and not the attribute's whole value.
     """
     return [None if at == index.each_position else it for at, it in enumerate(index.attributes)]
-
-
-def check_keys(index: Index, search: Search, entries: RecordRange, *, is_empty: bool) -> None:
-    """Warn of searched values of another kind than the stored keys, and refuse such bounds."""
-    # No check below applies to the usual search that has found something.
-    if not is_empty and index.references is None and _has_only_values(search):
-        return
-    if search.has_texts or any(it == [] for it in search.values if type(it) is list):
-        return
-    # The first value of an `any_of` stands for all its values when kinds are compared.
-    values = tuple(it[0] if type(it) is list else it for it in search.values)
-    prefix = joined(values)
-    bounds = [it for it in (search.start, search.stop, search.prefix) if it is not None]
-    for bound in bounds:
-        check_bound(entries, prefix, bound, lambda pair: pair[1][len(values)])
-    if prefix and is_empty and (clash := entries.clash(prefix)):
-        key_kinds.warn(f"a search in {index}", clash)
-    elif index.references is not None and search.values and rules.current.has_field_searches:
-        _warn_of_other_spellings(index, search.values[0], entries)
-    for condition in _conditions(search):
-        other = index_named(index.owner, condition.index_name)
-        check_keys(other, condition, entries_of(other), is_empty=is_empty)
-
-
-def _warn_of_other_spellings(index: Index, given: Any, entries: RecordRange) -> None:
-    """Warn if a searched parent has further children, which name it as `"7"` in place of `7`."""
-    parents = given if type(given) is list else [given]
-    names = {name for name in map(name_text, parents) if isinstance(name, str)}
-    missed = {key for name in names for key in KeyReader.keys_for_name(name)}
-    missed -= {index_key((it,)) for it in parents}
-    # Most indexes have keys of only one kind. One read for each other kind shows that.
-    kinds = {kind for kind in {key[:1] for key in missed} if _has_prefix(entries, kind)}
-    if any(_has_prefix(entries, key) for key in missed if key[:1] in kinds):
-        caller_warnings.add(
-            f"a search in {index} misses children that name the same parent with another type, "
-            'such as 7 and "7". Store one type, or search with any_of([7, "7"])'
-        )
-
-
-def _has_prefix(entries: RecordRange, prefix: bytes) -> bool:
-    return bool(entries.scan(prefix, prefix + END, is_reverse=False, count=1))

@@ -8,10 +8,11 @@ from concoord._base import rules
 from concoord._base.index import Index
 from concoord._base.interface import READ_ONLY
 from concoord._base.search import COUNTED_MAX, PAGE_ROWS_MAX, Search, ValueCount
-from concoord._host.runtime import class_searches, stored_fields
+from concoord._concoord import index_key
+from concoord._host.runtime import class_searches, parent_spellings, searched_kinds, stored_fields
 from concoord._host.runtime.cursors import cursor_at, cursors_at, key_in
 from concoord._host.runtime.functions import running_for
-from concoord._host.runtime.search_plans import Plan, check_keys, entries_of, plan_of
+from concoord._host.runtime.search_plans import Plan, entries_of, plan_of
 from concoord._host.runtime.zoned_keys import AWARE, values_as_stored
 from concoord.exception import RefusedError
 
@@ -53,6 +54,21 @@ def read_page(searched: Index | type, search: Search, *, is_for_client: bool = F
     return _rows(searched, search, found, is_for_client)
 
 
+def reply_to_client(searched: Index | type, search: Search) -> tuple[Any, ...]:
+    """Return a `Page`, with a third part if the search has several pages and one row per item.
+
+    The third part identifies the item of `each` in each row. With it, a client can tell another
+    item of an object from a row that it has seen on an earlier page, under another key.
+    """
+    rows, cursor = page = read_page(searched, search, is_for_client=True)
+    position = searched.each_position if isinstance(searched, Index) else None
+    if position is None or position < len(search.values) or search.counts or search.is_distinct:
+        return page
+    if not (cursor or search.after) or not rules.current.has_complete_searches:
+        return page
+    return rows, cursor, [index_key((row[1][position],)).hex() for row in rows]
+
+
 def _check_version(search: Search) -> None:
     # Logs of older versions have calls that got these refusals.
     is_new = not search.index_name or search.fields is not None or search.with_counts
@@ -71,16 +87,16 @@ def _read_index(index: Index, search: Search, is_for_client: bool) -> Page:
     entries = entries_of(index)
     plan = plan_of(index, search, entries)
     if search.after is not None:
-        plan = plan._replace(after=_continuation(search, search.after, plan))
+        plan = plan._replace(after=_continuation(index, search, search.after, plan))
     size = _size(search)
     if search.counts and search.with_counts:
         return _rest_of_count(entries, plan)
     if search.counts:
         number, last = entries.count(plan, size)
-        check_keys(index, search, entries, is_empty=number == 0)
+        searched_kinds.check(index, search, entries, is_empty=number == 0)
         return number, cursor_at(index.name, last)
     sort_keys = entries.find(plan, search.offset, size + 1)
-    check_keys(index, search, entries, is_empty=not sort_keys)
+    searched_kinds.check(index, search, entries, is_empty=not sort_keys)
     found = _load_entries(index, entries, sort_keys[:size], has_more=len(sort_keys) > size)
     if not search.is_distinct:
         return _rows(index.owner, search, found, is_for_client)
@@ -90,13 +106,18 @@ def _read_index(index: Index, search: Search, is_for_client: bool) -> Page:
     return values, _cursor_after(search, found, len(values))
 
 
-def _continuation(search: Search, cursor: str, plan: Plan) -> bytes:
+def _continuation(index: Index, search: Search, cursor: str, plan: Plan) -> bytes:
     """Return the sort key after which a search in an index continues."""
     # A cursor must begin with the values of the search. Skip that check with `any_of`, whose values
     # the client may change from one page to the next.
     if any(type(it) is list for it in search.values):
         return key_in(plan.index_name, cursor)
-    return key_in(plan.index_name, cursor, tuple(it.prefix for it in plan.ranges))
+    prefixes = [it.prefix for it in plan.ranges]
+    if index.references is not None and search.values and rules.current.refuses_mixed_keys:
+        # The cursor may have a spelling of the parent that no child uses any more.
+        further = index_key(tuple(search.values[1:]))
+        prefixes += (it + further for it in parent_spellings.sort_keys(search.values[0]))
+    return key_in(plan.index_name, cursor, tuple(prefixes))
 
 
 def _load_entries(

@@ -15,6 +15,7 @@ from collections.abc import ItemsView, KeysView, MutableMapping, ValuesView
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, cast, final, overload
 
 from concoord._base import rules
+from concoord._base.ready_made import is_ready_made
 from concoord._base.search import check_limit
 from concoord._concoord import sort_key
 from concoord._host.runtime import copies, key_kinds, scope
@@ -518,16 +519,24 @@ def items_of(mapping: SortedDict[Any, Any]) -> StoredItems | _Memory:
 
 
 def _checked(items: StoredItems | _Memory, key: object) -> bytes:
-    """Return the sort key. Warn the caller if the stored keys are of another kind."""
+    """Return the sort key. Refuse it if the stored keys are of another kind."""
     checked = sort_key(key)
     if isinstance(items, _Memory) or not rules.current.warns_callers:
         return checked
     # Ready-made classes mix kinds on purpose, also in the stored source of earlier releases.
     if scope.current.class_name.startswith("concoord.object."):
         return checked
-    if clash := items.clash(checked):
-        key_kinds.warn(f"a key for a SortedDict of {scope.current.class_name}", clash)
+    clash = items.clash(checked)
+    if clash and not (rules.current.refuses_mixed_keys and _has_ready_made_base()):
+        key_kinds.report(f"a key for a SortedDict of {scope.current.class_name}", clash)
     return checked
+
+
+def _has_ready_made_base() -> bool:
+    """Return whether the class of the running method inherits from a ready-made class."""
+    module, _, name = scope.current.class_name.rpartition(".")
+    cls = getattr(sys.modules.get(module), name, object)
+    return any(map(is_ready_made, cls.__mro__))
 
 
 def _after_greatest_key(mapping: SortedDict[Any, Any]) -> int:

@@ -1,5 +1,7 @@
 //! `concoord objects find`: searches a hosted class or its index.
 
+use std::collections::HashSet;
+
 use concoord::{Arguments, Client, Fields, Filter, Find, Row, Value, ValueCount};
 use concoord_json::search_texts::{self, Condition};
 use concoord_json::{AsJson, AsPlainJson};
@@ -93,6 +95,14 @@ pub(crate) struct Options {
 impl Options {
     fn search(&self, client: &Client) -> Result<Find, Failure> {
         let texts = |texts: &[String]| Vec::from_iter(texts.iter().cloned().map(Value::Str));
+        if let [word] = &*self.any_of
+            && search_texts::any_of(word).is_ok()
+        {
+            return Err(Failure::usage(
+                "--any-of takes one value in each word, as in --any-of ann bob. To search for a \
+                 single tuple, omit --any-of",
+            ));
+        }
         let mut find = whole_search(client, &self.searched)?;
         find.values = texts(&self.values);
         if !self.any_of.is_empty() {
@@ -177,6 +187,24 @@ fn read_pages<T>(
     }
 }
 
+/// As [`read_pages`], for rows. Leaves out a row that comes again because its key has moved ahead.
+fn read_rows<T>(
+    client: &Client,
+    find: &mut Find,
+    limit: Option<usize>,
+    mut convert: impl FnMut(Row, &Find) -> T,
+) -> Result<Vec<T>, Failure> {
+    let mut seen = HashSet::new();
+    read_pages(find, limit, |find| {
+        let mut page = client.find(find)?;
+        // The key in a search of a class is the name, which never changes.
+        if !find.index.is_empty() && (page.next.is_some() || !seen.is_empty()) {
+            page.rows.retain(|row| seen.insert((row.name.clone(), row.item.clone())));
+        }
+        Ok((page.rows.into_iter().map(|row| convert(row, find)).collect(), page.next))
+    })
+}
+
 fn show_values(values: Vec<Value>, as_json: bool) {
     if as_json {
         say_json_line(&AsJson(&Value::List(values)));
@@ -197,11 +225,7 @@ fn show_counts(counts: Vec<ValueCount>, as_json: bool) {
 
 /// Prints the rows as a JSON array. Only their texts are kept, since a row takes far more memory.
 fn list_as_json(client: &Client, find: &mut Find, limit: Option<usize>) -> Result<(), Failure> {
-    let rows = read_pages(find, limit, |find| {
-        let page = client.find(find)?;
-        let texts = page.rows.into_iter().map(|row| AsJson(&Value::from(row)).to_string());
-        Ok((texts.collect(), page.next))
-    })?;
+    let rows = read_rows(client, find, limit, |row, _| AsJson(&Value::from(row)).to_string())?;
     let array = format!("[{}]", rows.join(","));
     drop(rows);
     say_json_line(&array);
@@ -212,10 +236,7 @@ fn list_as_json(client: &Client, find: &mut Find, limit: Option<usize>) -> Resul
 fn list_as_table(client: &Client, find: &mut Find, limit: Option<usize>) -> Result<(), Failure> {
     let mut paths =
         if let Some(Fields::Paths(paths)) = &find.fields { paths.clone() } else { Vec::new() };
-    let lines = read_pages(find, limit, |find| {
-        let page = client.find(find)?;
-        Ok((page.rows.iter().map(|row| cells(row, find, &mut paths)).collect(), page.next))
-    })?;
+    let lines = read_rows(client, find, limit, |row, find| cells(&row, find, &mut paths))?;
     let mut titles = vec!["NAME"];
     // The key of a search without an index would repeat the name.
     if !find.index.is_empty() {

@@ -7,6 +7,9 @@
 //! But clients know only the classes of their own release. Stored source is outdated after the move to a new
 //! release, and after the restore of an old backup.
 //!
+//! The same upgrade rebuilds the [indexes of earlier releases](Code::may_have_old_indexes), which lack some
+//! objects. A cluster with such indexes needs it even without ready-made classes.
+//!
 //! # Steps
 //!
 //! 1. Each worker compares the stored files with its release's files. If they differ, the server makes the
@@ -98,12 +101,13 @@ impl Renewal {
     fn progress_of(&self, code: &Arc<Code>) -> Progress {
         let of_this_release = self.renewed.as_ref().unwrap_or(&self.checked);
         let is_current = code.ready_made_files().eq(of_this_release.ready_made_files());
-        if is_current || code.ready_made_files().next().is_none() {
-            Progress::NotNeeded
-        } else if *code == self.checked {
-            Progress::Due
-        } else {
+        let has_old_files = !is_current && code.ready_made_files().next().is_some();
+        if *code == self.checked {
+            if self.renewed.is_some() { Progress::Due } else { Progress::NotNeeded }
+        } else if has_old_files || code.may_have_old_indexes() {
             Progress::Unchecked
+        } else {
+            Progress::NotNeeded
         }
     }
 

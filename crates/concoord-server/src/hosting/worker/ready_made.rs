@@ -1,5 +1,6 @@
 //! Finds out whether stored code has the ready-made classes of this release, and makes the code that has
-//! them. `concoord_core::replica::base::renewal` explains how the leader installs that code.
+//! them. Code with indexes of an earlier release needs the same renewal.
+//! `concoord_core::replica::base::renewal` explains how the leader installs that code.
 
 use std::ffi::OsString;
 use std::rc::Rc;
