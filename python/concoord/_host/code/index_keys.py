@@ -81,7 +81,7 @@ class KeyReader:
 
     def _entries(self, instance: Any) -> list[tuple[Any, ...]]:
         index = self.index
-        values = []
+        values: list[Any] = []
         for path in self._paths:
             value = _follow(instance, path)
             if value is None and not keeps_none_at(index, len(values)):
