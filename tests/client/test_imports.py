@@ -243,7 +243,13 @@ def test_present_code_takes_only_a_few_modules_from_old_versions() -> None:
     old = "concoord._host.old_versions."
     used = (used for name, used in all_imports().items() if not name.startswith(old))
     taken = {it.removeprefix(old) for it in set().union(*used) if it.startswith(old)}
-    assert taken == {"durations", "version4_signatures", "version5_operators", "version5_zones"}
+    assert taken == {
+        "durations",
+        "version4_signatures",
+        "version5_indexes",
+        "version5_operators",
+        "version5_zones",
+    }
 
 
 @pytest.mark.heavy
