@@ -28,7 +28,7 @@ from concoord._base.facets import MISSING, Facet, Reach
 from concoord._host.code import importer
 from concoord._host.code.facets import Facets
 from concoord._host.host import Host
-from concoord._host.runtime import search_plans
+from concoord._host.runtime import key_kinds, search_plans
 from concoord._values import (
     caller_warnings,
     data_classes,
@@ -267,8 +267,11 @@ def test_random_searches_end_as_without_their_short_paths(seed, monkeypatch):
     draws = random.Random(seed)
     keys = ["ada", "bob", 1, 2]
     objects = LocalObjects(Favourite)
-    for name in range(20):
-        objects.get(Favourite, name).fill(*draws.choices(keys, k=2), draws.sample(keys, 2))
+    # A migration or an earlier release may leave keys of several kinds.
+    with monkeypatch.context() as patch:
+        patch.setattr(key_kinds, "report", lambda *_: None)
+        for name in range(20):
+            objects.get(Favourite, name).fill(*draws.choices(keys, k=2), draws.sample(keys, 2))
     warnings: list[str] = []
     monkeypatch.setattr(caller_warnings, "add", warnings.append)
 
