@@ -137,18 +137,20 @@ def at(hour):
 
 
 class Diary:
-    by_start = concoord.Index("room", "start", unique=True)
+    by_start = concoord.Index("room", "start", unique=True, keep_none=False)
 
     def __init__(self):
         self.slots = concoord.SortedDict()
+        self.nested = concoord.SortedDict()
         self.room, self.start, self.note = "D", None, ""
 
     def book(self, hour):
-        self.slots[at(hour)] = self.slots["D", (at(hour), 1), at(hour + 1)] = hour
+        self.slots[at(hour)] = self.nested["D", (at(hour), 1), at(hour + 1)] = hour
 
     def drain(self):
-        assert all(key in self.slots for key in self.slots)
-        return [str(self.slots.popitem(last=False)[0]) for _ in range(len(self.slots))]
+        both = self.slots, self.nested
+        assert all(key in it for it in both for key in it)
+        return [str(it.popitem(last=False)[0]) for it in both for _ in range(len(it))]
 
     def begin(self, hour):
         self.start = at(hour)
