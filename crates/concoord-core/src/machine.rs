@@ -17,6 +17,7 @@ mod argument_order;
 mod blocking;
 mod calls;
 pub(crate) mod catalog;
+mod closed_time;
 mod containment;
 pub(crate) mod directory;
 mod edits;
@@ -204,6 +205,8 @@ impl Machine {
         self.state.upgrade = None;
         // These were chosen for other hosts.
         self.state.quotas = Quotas::default();
+        // The time since the backup is no outage.
+        self.state.origin_ms = None;
         self.state.skip_lost_steps(wall_ms.max(self.state.time_ms));
     }
 
@@ -369,6 +372,7 @@ impl Machine {
             }
             // `set_salt` has applied it before the entry began.
             Command::Salt(_) => {}
+            Command::SetOrigin(origin_ms) => at.state.origin_ms = origin_ms,
             Command::Retry(attempt) => steps.retry(at, attempt),
             Command::Publish(object, client) => self.start_publishing(object, client),
             Command::Skip(step) => steps.skip(at, step),
@@ -576,6 +580,11 @@ impl Machine {
     /// Returns the log time at which the next timer fires.
     pub(crate) fn due(&self) -> Option<u64> {
         self.own_due().into_iter().chain(self.worker_due()).min()
+    }
+
+    /// Whether a timer is set, or an unfinished step may set one.
+    pub(crate) fn may_have_timers(&self) -> bool {
+        self.due().is_some() || self.steps.count() > 0 || self.state.is_paused()
     }
 
     /// Returns the same time as an entry would contain it.

@@ -402,6 +402,13 @@ impl Consensus {
         self.reads
     }
 
+    /// Forgets the requests for a read index that this leader has not answered. Their senders repeat them.
+    pub(crate) fn drop_read_requests(&mut self) {
+        let requests = &mut self.node.raft.read_only;
+        requests.pending_read_index.clear();
+        requests.read_index_queue.clear();
+    }
+
     /// Whether a peer needs a snapshot or is receiving one.
     fn has_peer_behind_log(&self) -> bool {
         let me = self.node.raft.id;

@@ -645,7 +645,6 @@ impl Replica {
         for command in self.snapshots.measure_usage(self.base.facts(), &mut self.actions) {
             self.requests.enqueue_before_calls(command);
         }
-        self.base.clock.hold_log_time(self.snapshots.disks().is_log_too_long());
         self.membership.tick(self.base.facts(), &mut self.actions);
         if self.base.facts().has_serving_leader() {
             self.base.liveness.set_leader_contact(&self.base.clock);
@@ -745,6 +744,9 @@ impl Replica {
             if self.base.consensus.is_leader() {
                 // The members may have sent messages that this process could not receive.
                 self.reset_liveness();
+                self.base.catch_up.note_outage(&self.base.machine);
+                // Requests that have arrived during the pause must not overtake its timers.
+                self.base.consensus.drop_read_requests();
             }
         }
         // They come before any vote, so that a new leader knows the clocks.
@@ -815,15 +817,14 @@ impl Replica {
     fn submit_requests(&mut self) {
         self.advance_renewal();
         let capacity = self.capacity();
-        let delays_reads = self.base.facts().delays_reads();
         let bytes_max = self.snapshots.unfinished_bytes_max();
         let parts = &mut self.base.proposing(&mut self.actions);
         if self.requests.propose(capacity, bytes_max, parts) == QueueProgress::CallsMoved {
             self.snapshots.disks_mut().note_calls_moved();
         }
         // `handle_envelope` does the same for the reads of other replicas.
-        if !delays_reads {
-            self.requests.request_read_index(parts);
+        if !self.base.facts().delays_reads() {
+            self.requests.request_read_index(&mut self.base.proposing(&mut self.actions));
         }
     }
 
@@ -848,6 +849,8 @@ impl Replica {
             }
             self.release_keep_alives();
             self.submit_requests();
+            let applied_before = self.base.applied_index;
+            let was_catching_up = self.base.facts().is_catching_up();
             while let Some(output) = self.base.consensus.next_output() {
                 // The disk works while this replica sends and applies.
                 if let Some(persist) = output.persist {
@@ -890,6 +893,10 @@ impl Replica {
                 continue;
             }
             if !self.requests.follow_leader(self.base.facts(), &mut self.actions) {
+                // Calls and reads may have waited for these entries.
+                if was_catching_up && applied > applied_before {
+                    continue;
+                }
                 break;
             }
             self.reset_liveness();

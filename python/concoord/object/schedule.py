@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 CHECK_INTERVAL_MS = 10_000
 """How often the object checks the wall clock time while clients wait.
 
-Timers use log time, which stands still without a leader. One long timer would fire late.
+Timers use log time, which ignores that a clock is set. One long timer would then fire late.
 """
 
 RETRY_MS_MAX = 300_000

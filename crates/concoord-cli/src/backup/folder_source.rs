@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::Path;
 
 use concoord_core::format::durable::Content;
+use concoord_server::date::wall_ms;
 use concoord_server::storage::closed_folder::{ClosedFolder, FolderData};
 use concoord_server::storage::{WrittenBackup, shell_word, write_backup};
 
@@ -15,7 +16,7 @@ use crate::output::note;
 /// The options of the commands that can read a closed folder without its code.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub(crate) struct FolderOptions {
-    /// Read the last checkpoint of a closed folder, without the calls that follow it
+    /// Read the last checkpoint of a closed folder, without the calls and timers that follow it
     #[arg(long)]
     last_checkpoint: bool,
     /// End with code 9, and print nothing, if only a replica can read the folder; for the Python
@@ -46,10 +47,7 @@ impl FolderCopy {
     pub(crate) fn at_rest(path: &Path, options: FolderOptions) -> Result<Self, Failure> {
         // `-b` would read a relative path such as `old/data` as an address.
         let word = shell_word(&std::path::absolute(path).unwrap_or_else(|_| path.into()));
-        let needs_replica = |reason: String| {
-            let message = format!("{} {reason}", path.display());
-            Failure::new(Exit::NotReady, if options.if_at_rest { "" } else { &message })
-        };
+        let needs_replica = |reason: String| options.needs_replica(path, &reason);
         let Some(folder) = take_closed(path)? else {
             return Err(needs_replica(format!(
                 "is open: stop its programs, or save a backup with `concoord snapshot save FILE -b \
@@ -89,12 +87,26 @@ impl FolderCopy {
 }
 
 impl FolderOptions {
-    /// Copies the folder that `-b` names. Returns `None` if `-b` names replicas.
+    /// Copies the folder that `-b` names, as it is at the present time. Returns `None` if `-b` names replicas.
     pub(crate) fn copy(self, folder: Option<&Path>) -> Result<Option<FolderCopy>, Failure> {
         if folder.is_none() && self.last_checkpoint {
             return Err(Failure::usage("--last-checkpoint needs a closed folder, as in -b ./data"));
         }
-        folder.map(|folder| FolderCopy::at_rest(folder, self)).transpose()
+        let Some(folder) = folder else { return Ok(None) };
+        let mut copy = FolderCopy::at_rest(folder, self)?;
+        if !self.last_checkpoint {
+            let present = copy.data.checkpoint.at_time(wall_ms());
+            let present = present.map_err(|error| Failure::new(Exit::Storage, error))?;
+            let reason = "has timers that are due: open it once, so that they fire. \
+                          --last-checkpoint reads the folder as it was before";
+            copy.data.checkpoint = present.ok_or_else(|| self.needs_replica(folder, reason))?;
+        }
+        Ok(Some(copy))
+    }
+
+    fn needs_replica(self, folder: &Path, reason: &str) -> Failure {
+        let message = format!("{} {reason}", folder.display());
+        Failure::new(Exit::NotReady, if self.if_at_rest { "" } else { &message })
     }
 }
 

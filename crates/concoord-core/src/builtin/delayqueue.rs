@@ -23,8 +23,7 @@ pub const CLASS: &str = "concoord.object.delayqueue.DelayQueue";
 /// A [`Queue`] without a maximum size whose items become available after a delay. The item with the
 /// earliest due time comes first. Items with equal due times keep the order in which they were put.
 ///
-/// Delays are measured by the clock of all timeouts ([`Step`](crate::object::Step)). It stands
-/// still while the cluster has no leader, so an item may be late, but never early.
+/// Delays are measured by the clock of all timeouts ([`Step`](crate::object::Step)).
 pub(crate) type DelayQueue = Queue<ByDueTime>;
 
 /// The items, sorted by due time.

@@ -93,13 +93,15 @@ pub enum Command {
     /// leader's, and its events may be in another order.
     EndReaders,
     /// Begin the upgrade that renews the ready-made classes. No effect while another upgrade is pending.
-    /// This needs version 6.
+    /// This and the following commands need version 6.
     Renew {
         /// The [digest](Code::digest) of the code to replace. With other code, the command has no effect.
         replaces: u64,
         /// That code with the ready-made classes of the leader's release.
         code: Arc<Code>,
     },
+    /// Set the wall clock time at which the log time in the entries would have been 0, or forget it.
+    SetOrigin(Option<i64>),
 }
 
 /// Identifies a step of the worker on all replicas.
@@ -145,7 +147,7 @@ impl Command {
 
     /// Whether this command changes neither an object nor a session. Its entry still advances the time.
     pub(crate) const fn only_advances_time(&self) -> bool {
-        matches!(self, Self::Fire(0) | Self::Salt(_) | Self::Checkpoint(_))
+        matches!(self, Self::Fire(0) | Self::Salt(_) | Self::Checkpoint(_) | Self::SetOrigin(_))
     }
 
     /// Whether a worker may wait for this command: for a verdict on its step, or for its repair. A
@@ -190,6 +192,7 @@ impl Command {
             | Self::Compare
             | Self::Retry(_)
             | Self::Salt(_)
+            | Self::SetOrigin(_)
             | Self::EndReaders
             | Self::Fire(_)
             | Self::Wake => 32,
@@ -224,6 +227,7 @@ impl fmt::Display for Command {
             Self::DropOldEvents => f.write_str("drop old events"),
             Self::Renew { .. } => f.write_str("renew the ready-made classes"),
             Self::Salt(_) => f.write_str("salt"),
+            Self::SetOrigin(_) => f.write_str("set the origin of log time"),
             Self::EndReaders => f.write_str("end the readers of events"),
             Self::Compare => f.write_str("compare the copies"),
             Self::Retry(attempt) => write!(f, "retry step {}", attempt.step),

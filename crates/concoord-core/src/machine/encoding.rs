@@ -141,6 +141,12 @@ struct Version5 {
     hosted_start: u64,
 }
 
+/// What version 6 encodes after the fields of version 5.
+#[derive(Default, Serialize, Deserialize)]
+struct Version6 {
+    origin_ms: Option<i64>,
+}
+
 impl CapturedState {
     /// Decodes [`Snapshot::state`]. A state of version 1 may need the default class.
     pub(super) fn decode(encoded: &Bytes, default_class: &str) -> Result<Self, RestoreError> {
@@ -153,21 +159,32 @@ impl CapturedState {
             let ((state, sessions, late), objects) = decode(encoded)?;
             return Ok(Self { state, sessions, objects, late });
         }
-        let ((version3, version4, version5), objects) = if encoded.first() == Some(&Version::V3.0) {
-            let (version3, objects) = decode(encoded)?;
-            ((version3, Version4::default(), Version5::default()), objects)
+        let (mut version4, mut version5, mut version6) = Default::default();
+        let (version3, objects);
+        if encoded.first() == Some(&Version::V3.0) {
+            (version3, objects) = decode(encoded)?;
         } else if encoded.first() == Some(&Version::V4.0) {
-            let ((version3, version4), objects) = decode(encoded)?;
-            ((version3, version4, Version5::default()), objects)
+            ((version3, version4), objects) = decode(encoded)?;
+        } else if encoded.first() == Some(&Version::V5.0) {
+            ((version3, version4, version5), objects) = decode(encoded)?;
         } else {
-            decode(encoded)?
-        };
+            ((version3, version4, version5, version6), objects) = decode(encoded)?;
+        }
+        let Version6 { origin_ms } = version6;
         let Version4 { rewound_ms, counted_reads } = version4;
         let Version5 { salt, upgrade_salt, restores, conversion, hosted_start } = version5;
         let (state, sessions, late, containment, disks, previous_code, options, erasures, age) =
             version3;
-        let mut state =
-            State { containment, previous_code, erasures, rewound_ms, salt, restores, ..state };
+        let mut state = State {
+            containment,
+            previous_code,
+            erasures,
+            rewound_ms,
+            salt,
+            restores,
+            origin_ms,
+            ..state
+        };
         state.containment.counted_reads = counted_reads;
         if let Some(upgrade) = &mut state.upgrade {
             upgrade.migration.rewound_ms = rewound_ms;
@@ -211,7 +228,11 @@ impl CapturedState {
             let hosted_start = state.events.hosted_start();
             let version5 =
                 Version5 { salt: state.salt, upgrade_salt, restores, conversion, hosted_start };
-            return encode(&(version3, version4, version5), objects);
+            if state.view.version == Version::V5 {
+                return encode(&(version3, version4, version5), objects);
+            }
+            let version6 = Version6 { origin_ms: state.origin_ms };
+            return encode(&(version3, version4, version5, version6), objects);
         }
         if state.has_store() {
             return encode(&(state, sessions, late), objects);

@@ -270,6 +270,7 @@ impl State {
         // The log time of the source continues. The wall clock time never goes back.
         let entry_ms = old.restores.entry_time_of(old.clock_ms);
         self.restores.clock_offset_ms = self.clock_ms.wrapping_sub(entry_ms).cast_signed();
+        self.origin_ms = old.origin_ms;
         self.time_ms = self.time_ms.max(old.time_ms);
         self.rewound_ms = self.rewound_ms.max(old.rewound_ms);
 

@@ -91,6 +91,10 @@ pub(crate) struct State {
     pub(crate) salt: Option<Salt>,
     #[serde(skip)]
     pub(crate) restores: Restores,
+    /// The wall clock time at which the log time in the entries would have been 0; `None` if no leader
+    /// could tell. Versions from 6 on encode this.
+    #[serde(skip)]
+    pub(crate) origin_ms: Option<i64>,
 }
 
 impl State {
@@ -239,6 +243,11 @@ impl State {
     /// Whether the cluster version lets leaders write salts to the log.
     pub(crate) fn has_salts(&self) -> bool {
         self.view.version >= Version::V5
+    }
+
+    /// Whether the cluster version lets log time pass during an outage.
+    pub(crate) fn counts_outages(&self) -> bool {
+        self.view.version >= Version::V6
     }
 
     /// Records that no client has written to the cluster, if no client has ever connected. Call it when

@@ -8,6 +8,7 @@
 mod actions;
 mod agreed_time;
 mod borrows;
+mod catch_up;
 mod clock;
 mod environment;
 mod facts;
@@ -26,6 +27,7 @@ use tracing::Level;
 pub(crate) use self::actions::Actions;
 use self::agreed_time::Reading;
 pub(crate) use self::borrows::{Capturing, Leader, Proposing};
+use self::catch_up::CatchUp;
 use self::clock::Clock;
 pub(crate) use self::environment::Environment;
 pub(crate) use self::facts::Facts;
@@ -43,6 +45,7 @@ pub(crate) struct Base {
     config: Config,
     phase: Phase,
     pub(crate) clock: Clock,
+    pub(crate) catch_up: CatchUp,
     pub(crate) consensus: Consensus,
     pub(crate) machine: Machine,
     /// The last entry that the machine contains.
@@ -72,6 +75,7 @@ impl Base {
         Self {
             phase,
             clock: Clock::default(),
+            catch_up: CatchUp::default(),
             renewal: Renewal::default(),
             consensus,
             machine: Machine::new(hosting, view).with_history(config.keeps_history && !witness),
@@ -96,6 +100,7 @@ impl Base {
             health_reports,
             environment,
             renewal: &self.renewal,
+            catch_up: &self.catch_up,
         }
     }
 
@@ -132,8 +137,8 @@ impl Base {
         };
         let runs_methods =
             self.environment == Environment::Checked && !self.facts().awaits_renewal();
-        let Self { config, machine, clock, consensus, .. } = self;
-        Proposing { config, machine, leader, runs_methods, clock, consensus, actions }
+        let Self { config, machine, clock, catch_up, consensus, .. } = self;
+        Proposing { config, machine, leader, runs_methods, clock, catch_up, consensus, actions }
     }
 
     pub(crate) const fn capturing<'a>(&'a mut self, actions: &'a mut Actions) -> Capturing<'a> {

@@ -184,7 +184,7 @@ impl Replica {
             warnings.push(format!("the state can't be saved: {reason}"));
         }
         if self.base.consensus.is_leader() && self.snapshots.disks().is_log_too_long() {
-            let wait = "writes and timeouts wait until a slow method or save ends";
+            let wait = "writes wait until a slow method or save ends";
             warnings.push(format!("{wait}: the backlog has reached its limit"));
         }
         warnings

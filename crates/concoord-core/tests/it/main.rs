@@ -24,6 +24,7 @@ mod list;
 mod logged_notices;
 mod member_changes;
 mod old_versions;
+mod outages;
 #[cfg(false)] // `tests/long/planted` enables it.
 mod planted;
 mod regressions;

@@ -285,7 +285,7 @@ fn send_all(world: &mut World, operator: ClientId, parts: &[Part]) {
 }
 
 /// Restores a backup without any fault.
-fn restore(world: &mut World, source: &Snapshot) {
+pub(crate) fn restore(world: &mut World, source: &Snapshot) {
     let operator = world.client();
     let mut parts = parts(source, 1, PIECE_BYTES);
     let last = parts.pop().unwrap();

@@ -133,7 +133,7 @@ fn calls_wait_once_the_backlog_of_hanging_workers_exceeds_its_limit() {
         let mut world = hosting_replicas(seed, 37 << 20);
         let Hang { client, waiting, stored } = hang_until_a_call_waits(&mut world);
         assert!((37..64).contains(&stored), "seed {seed}: {stored} MiB were stored");
-        assert!(world.reason(world.leader()).contains("writes and timeouts wait"), "seed {seed}");
+        assert!(world.reason(world.leader()).contains("writes wait"), "seed {seed}");
 
         pause_workers(&mut world, false);
         // Crash at a random moment, when the stores may have written only the first checkpoint, or all

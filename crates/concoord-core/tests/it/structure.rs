@@ -275,13 +275,7 @@ fn replica_and_components_have_only_private_fields() {
 #[test]
 fn only_the_replica_sets_the_phase_and_the_clock() {
     for (path, code) in sources() {
-        for call in [
-            ".set_phase(",
-            "clock.tick(",
-            "clock.advance(",
-            "clock.advance_log_time(",
-            "clock.hold_log_time(",
-        ] {
+        for call in [".set_phase(", "clock.tick(", "clock.advance(", "clock.advance_log_time("] {
             assert!(
                 !code.contains(call) || module(&path) == "replica",
                 "{}: {call}",

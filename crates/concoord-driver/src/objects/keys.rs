@@ -25,7 +25,7 @@ use crate::base::classes::Index;
 use crate::formats::sort_key;
 
 pub(crate) const OBJECT: &[u8] = concoord_protocol::message::OBJECT_KEY;
-pub(crate) const DUE: &[u8] = b"d";
+pub(crate) const DUE: &[u8] = concoord_protocol::message::DUE_KEY;
 pub(crate) const SESSION: &[u8] = b"s";
 pub(crate) const LOCKED: &[u8] = b"l";
 pub(crate) const LOST_CALL: &[u8] = b"c";
@@ -38,7 +38,7 @@ pub(crate) const TYPES: &[u8] = concoord_protocol::message::TYPES_KEY;
 
 /// Timers of both clocks share one index. For a timer of `call_at`, the due time in the index is
 /// this number plus the milliseconds since 1970. Lower due times are log times.
-pub(crate) const WALL_CLOCK: u64 = 1 << 63;
+pub(crate) const WALL_CLOCK: u64 = concoord_protocol::message::WALL_CLOCK;
 
 pub(crate) fn join(kind: &[u8], numbers: &[u64], name: &str) -> Vec<u8> {
     let numbers = numbers.iter().flat_map(|number| number.to_be_bytes());

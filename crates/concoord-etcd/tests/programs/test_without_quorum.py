@@ -1,14 +1,13 @@
 """What clients see while two of three replicas are dead, and afterwards."""
 
 import contextlib
-import time
 
 import grpc
 from clients import Grpc, outcome
 from servers import wait_for
 
 
-def test_local_reads_go_on_watchers_are_sent_away_and_leases_stand_still(cluster):
+def test_local_reads_go_on_watchers_are_sent_away_and_leases_age(cluster):
     survivor = (cluster.leader() + 1) % 3
     others = [i for i in range(3) if i != survivor]
     with contextlib.closing(Grpc(cluster.addresses[survivor])) as client:
@@ -19,7 +18,6 @@ def test_local_reads_go_on_watchers_are_sent_away_and_leases_stand_still(cluster
         )
         assert next(watch)["created"]
         before = wait_for("the lease to age", lambda: (left := ttl(client)) < 98 and left)
-        start = time.monotonic()
         for i in others:
             cluster.kill(i)
 
@@ -35,7 +33,7 @@ def test_local_reads_go_on_watchers_are_sent_away_and_leases_stand_still(cluster
         for i in others:
             cluster.start_replica(i)
         cluster.wait_until_whole()
-        assert 0 <= before - ttl(client) < time.monotonic() - start - 7
+        assert 0 < ttl(client) <= before - 7
 
 
 def ttl(client):

@@ -175,6 +175,14 @@ pub enum ToWorker {
 
 /// The first byte of the key of an object in the table of its class. Its name follows.
 pub const OBJECT_KEY: &[u8] = b"o";
+
+/// The first byte of the key that says when the first timer of an object is due. That time follows as
+/// eight bytes in big-endian order, and then the name of the object.
+pub const DUE_KEY: &[u8] = b"d";
+
+/// A timer of `call_at` is due at this number plus its milliseconds since 1970. Lower due times are log
+/// times.
+pub const WALL_CLOCK: u64 = 1 << 63;
 /// The key of the list of the types in such a table.
 pub const TYPES_KEY: &[u8] = b"t";
 /// That list, if the table may contain any type.

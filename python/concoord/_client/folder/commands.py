@@ -61,7 +61,7 @@ def _read(arguments: list[str], boot: BootOption, with_path: list[str]) -> int:
     code = run([*with_path[:after_boot], "--if-at-rest", *with_path[after_boot:]], sys.executable)
     if code != _EXIT_NOT_READY:
         return code
-    advice = "\nTo read the folder without its last calls, add --last-checkpoint."
+    advice = "\nTo read the folder without its last calls and timers, add --last-checkpoint."
     return _run_beside_replica(arguments, boot, advice=advice)
 
 

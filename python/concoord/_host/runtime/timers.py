@@ -46,8 +46,8 @@ def call_later(seconds: Duration, method: str, /, *args: Any, **kwargs: Any) -> 
     True
 
     Use this function in a method. The timer is stored with the object, and all replicas fire it at
-    the same place among the calls of clients. The duration passes on the clock of
-    `concoord.log_time`, which stands still while the cluster has no leader or the folder is closed.
+    the same place among the calls of clients. The duration also passes while the folder is closed
+    or the cluster is down. A timer that is due by then fires before the first call.
 
     Args:
         seconds: A `Duration`. Even with 0, the timer fires only after the running call, with a
@@ -87,7 +87,7 @@ def call_at(when: float | datetime, method: str, /, *args: Any, **kwargs: Any) -
     >>> LocalObjects(Auction).get(Auction, "vase").start(end)
 
     The timer fires once `time.time()` has reached `when`. Unlike a timer of `concoord.call_later`,
-    this timer is not delayed by the time for which the cluster was down.
+    this timer follows the clocks of the hosts if they are set.
 
     Args:
         when: A `datetime` with a time zone, or seconds since 1970.
@@ -167,8 +167,8 @@ def log_time() -> float:
     >>> db.get(Stopwatch).stop()
     90.0
 
-    Unlike `time.time()`, this clock does not jump when the clock of a host is set, and it stands
-    still while the cluster has no leader. So this clock never runs faster than real time.
+    Unlike `time.time()`, this clock does not jump when the clock of a running host is set. It
+    includes the time during which the folder was closed or the cluster was down.
 
     Raises:
         RuntimeError: The running method is read-only.

@@ -9,6 +9,7 @@ use concoord::{ObjectName, Value};
 use concoord_core::saved_objects::Records;
 use concoord_json::pickle::{Id, Pickle, Tree};
 use concoord_protocol::item_key::{ITEM_KEY, ItemKey};
+use concoord_protocol::message::WALL_CLOCK;
 
 use super::lines::{ExportError, Lines, as_object, time};
 
@@ -17,9 +18,6 @@ const OBJECT: u8 = b'o';
 
 /// The first byte of the key of an item of a `SortedDict`.
 const ITEM: u8 = *ITEM_KEY.first().expect("it is one byte");
-
-/// A timer of `call_at` is due at this number plus its milliseconds since 1970.
-const WALL_CLOCK: u64 = 1 << 63;
 
 /// Exports the objects of a class from its table, and then their items.
 pub(super) fn of_table<'a>(

@@ -184,6 +184,7 @@ impl OldState {
             Catalog { default_class: default_class.into(), code: self.code, ..Catalog::default() };
         State {
             rewound_ms: 0,
+            origin_ms: None,
             salt: None,
             restores: Default::default(),
             containment: Default::default(),

@@ -37,6 +37,9 @@ pub(super) const TOLERANCE_MS: u64 = 500;
 pub(super) struct AgreedTime {
     offset_ms: Option<i64>,
     delay_max_ms: u64,
+    /// Set from a start until the clocks in the middle first agree: by how much the later of these two
+    /// clocks is ahead of the result. That clock may be the right one.
+    doubt_ms: Option<u64>,
     /// The offset of this replica's wall clock from its monotonic time, if the last majority of
     /// clocks disagreed with it.
     overruled_ms: Option<i64>,
@@ -82,7 +85,12 @@ impl AgreedTime {
             let expected = self.offset_ms.unwrap_or(clocks.last_entry_ms);
             let outer = (self.sorted.len() - 1) / 2;
             let middle = self.sorted.iter().skip(outer).take(self.sorted.len() - 2 * outer);
-            result = middle.copied().min_by_key(|offset| offset.abs_diff(expected));
+            result = middle.clone().copied().min_by_key(|offset| offset.abs_diff(expected));
+            let is_guess = self.offset_ms.is_none() || self.doubt_ms.is_some();
+            let bounds = middle.clone().min().zip(middle.max());
+            self.doubt_ms = bounds
+                .filter(|(earlier, later)| is_guess && later.abs_diff(**earlier) > TOLERANCE_MS)
+                .and_then(|(_, later)| Some(later.abs_diff(result?)));
             self.overruled_ms = (!result.is_some_and(is_near_own)).then_some(clocks.own_ms);
             self.delay_max_ms = if self.overruled_ms.is_some() { delay_max_ms } else { 0 };
         }
@@ -92,6 +100,11 @@ impl AgreedTime {
     /// Returns by how many milliseconds the delays of health reports may have put the agreed time behind.
     pub(super) const fn delay_max_ms(&self) -> u64 {
         self.delay_max_ms
+    }
+
+    /// Returns by how many milliseconds the agreed time may be behind, for any reason.
+    pub(super) fn behind_max_ms(&self) -> u64 {
+        self.delay_max_ms.saturating_add(self.doubt_ms.unwrap_or(0))
     }
 
     /// Returns the time on which the voters' clocks agree at the local time `now`, in milliseconds
@@ -162,6 +175,18 @@ mod tests {
         for wrong in [1000, 9000 * HOUR, -9000 * HOUR] {
             assert_eq!(agree(&mut AgreedTime::default(), wrong, &[0]), Some(0));
         }
+    }
+
+    #[test]
+    fn choice_between_two_clocks_is_in_doubt_until_a_third_clock_is_known() {
+        let time = &mut AgreedTime::default();
+        for _ in 0..2 {
+            assert_eq!(agree(time, -HOUR / 2, &[0]), Some(-HOUR / 2));
+            assert_eq!(time.behind_max_ms(), HOUR.unsigned_abs() / 2);
+        }
+        assert_eq!(agree(time, -HOUR / 2, &[0, 0]), Some(0));
+        assert_eq!(agree(time, 0, &[HOUR]), Some(0));
+        assert_eq!(time.behind_max_ms(), 0);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use concoord_protocol::view::{ReplicaId, View};
 
-use super::{Actions, Clock, Phase};
+use super::{Actions, CatchUp, Clock, Phase};
 use crate::machine::Machine;
 use crate::raft::Consensus;
 use crate::replica::events::Config;
@@ -16,6 +16,7 @@ pub(crate) struct Proposing<'a> {
     pub(crate) runs_methods: bool,
     /// A leader advances log time.
     pub(crate) clock: &'a mut Clock,
+    pub(crate) catch_up: &'a mut CatchUp,
     pub(crate) consensus: &'a mut Consensus,
     pub(crate) actions: &'a mut Actions,
 }

@@ -3,22 +3,17 @@
 //! 1. **Local time** is monotonic. All timeouts of the replica itself use it.
 //! 2. **Wall clock time** is milliseconds since 1970. Objects see it as the time of an entry. It
 //!    is what the clocks of the voters agree on (`agreed_time`).
-//! 3. **Log time** drives the timers and timeouts of objects. Only a leader advances it, by the
-//!    local time that passes, and each entry carries it to the other replicas. So it stands still
-//!    while there is no leader, and a client does not lose a lock to an election. It also stands still
-//!    while the log waits for a worker with too large a backlog, since no lease can be renewed then.
-//!
-//! A leader continues log time where its state machine is. An entry must therefore bring it to the
-//! other replicas from time to time while a timer is set; otherwise a new leader would start far
-//! behind, and the timer would fire late.
+//! 3. **Log time** drives the timers and timeouts of objects. A leader advances it by the local time
+//!    that passes, so a host's clock that is set meanwhile has no effect. Each entry carries it to the
+//!    other replicas. A new leader adds the time in which nobody has led (`catch_up`).
 
 use std::time::Duration;
 
 use super::agreed_time::{AgreedTime, Clocks, Reading, TOLERANCE_MS, offset_ms};
-use crate::format::entry::Times;
 
-/// How much log time a change of leaders may lose, milliseconds.
-const LOST_MAX_MS: u64 = 10_000;
+/// While a timer is set, the log time in the state is at most this many milliseconds old. Reads see that
+/// time, and so does a new leader that can't measure an outage.
+const STALE_MAX_MS: u64 = 10_000;
 
 /// How long the log may take to fire a timer before the leader proposes the entry again.
 const WAKE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,7 +31,6 @@ pub(crate) struct Clock {
     started: Option<Duration>,
     run_time: Duration,
     leading: Leading,
-    is_log_time_held: bool,
     /// The log time for which an entry was last proposed, and when that was.
     woken: Option<(u64, Duration)>,
 }
@@ -44,7 +38,6 @@ pub(crate) struct Clock {
 /// The clock of a leader.
 #[derive(Default)]
 struct Leading {
-    term: u64,
     /// A log time, and the local time that it corresponds to.
     start_ms: u64,
     since: Duration,
@@ -58,14 +51,10 @@ impl Leading {
 
 impl Clock {
     /// Sets local and wall clock time. Returns whether the process was paused since the last turn,
-    /// for longer than `pause`: then no timeout that has passed meanwhile counts.
+    /// for longer than `pause`: then no timeout of the replica that has passed meanwhile counts.
     pub(crate) fn advance(&mut self, now: Duration, wall_ms: u64, pause: Duration) -> bool {
         let passed = now.saturating_sub(self.now);
         let was_paused = passed > pause;
-        if was_paused || self.is_log_time_held {
-            // Log time has stood still.
-            self.leading.since += passed;
-        }
         self.now += passed;
         self.own_ms = wall_ms;
         if !was_paused && self.started.is_some() {
@@ -139,6 +128,11 @@ impl Clock {
         Some(self.agreed_host_ms()?.saturating_add_signed(self.test_offset_ms))
     }
 
+    /// Returns the latest time that it may be, if the agreed time is too early.
+    pub(crate) fn latest_ms(&self) -> Option<u64> {
+        Some(self.agreed_ms()?.saturating_add(self.agreed.behind_max_ms()))
+    }
+
     /// Returns the best guess of the time. Objects must see only [`Clock::agreed_ms`].
     pub(crate) fn wall_ms(&self) -> u64 {
         self.agreed_host_ms().unwrap_or(self.own_ms).saturating_add_signed(self.test_offset_ms)
@@ -168,20 +162,14 @@ impl Clock {
         self.started.map_or(0, |started| millis(self.now - started))
     }
 
-    /// The times of an entry that this leader proposes now. `applied_ms` is the log time of the
-    /// last entry that it has applied. An earlier wall clock time than the last has no effect.
-    pub(crate) fn entry_times(&mut self, term: u64, applied_ms: u64) -> Times {
-        // A new leader continues from the log time of its predecessor, whose last entries it may
-        // apply only after its own first proposals.
-        if self.leading.term != term || self.leading.log_time(self.now) < applied_ms {
-            self.leading = Leading { term, start_ms: applied_ms, since: self.now };
-        }
-        Times { time_ms: self.agreed_ms().unwrap_or(0), clock_ms: self.leading.log_time(self.now) }
+    /// Lets the log time of a new leader begin at `log_ms`.
+    pub(crate) const fn start_log_time(&mut self, log_ms: u64) {
+        self.leading = Leading { start_ms: log_ms, since: self.now };
     }
 
-    /// Stops the log time of a leader, or lets it continue.
-    pub(crate) const fn hold_log_time(&mut self, is_held: bool) {
-        self.is_log_time_held = is_held;
+    /// Returns the log time of this leader.
+    pub(crate) fn log_ms(&self) -> u64 {
+        self.leading.log_time(self.now)
     }
 
     /// Moves the log time of a leader forward at once.
@@ -189,20 +177,18 @@ impl Clock {
         self.leading.start_ms = self.leading.start_ms.saturating_add(millis(time));
     }
 
-    /// Returns the local time at which this leader's log time reaches `log_ms`; `None` if it has,
-    /// or while it is held.
+    /// Returns the local time at which this leader's log time reaches `log_ms`; `None` if it has.
     pub(crate) fn local_time_of(&self, log_ms: u64) -> Option<Duration> {
         let remaining_ms = log_ms.saturating_sub(self.leading.log_time(self.now));
-        (remaining_ms > 0 && !self.is_log_time_held)
-            .then(|| self.now.saturating_add(Duration::from_millis(remaining_ms)))
+        (remaining_ms > 0).then(|| self.now.saturating_add(Duration::from_millis(remaining_ms)))
     }
 
     /// Whether this leader must propose an entry that brings log time to the objects. `timer` is when
     /// the next timer fires, `applied_ms` and `entry_ms` are the log times of the last applied entry
     /// and of an entry that is proposed now.
     pub(crate) fn must_wake(&mut self, timer: Option<u64>, applied_ms: u64, entry_ms: u64) -> bool {
-        // While a timer is set, also propose an entry every `LOST_MAX_MS`.
-        let latest_ms = applied_ms.saturating_add(LOST_MAX_MS);
+        // While a timer is set, also propose an entry every `STALE_MAX_MS`.
+        let latest_ms = applied_ms.saturating_add(STALE_MAX_MS);
         let Some(timer) = timer.map(|at| at.min(latest_ms)).filter(|at| *at <= entry_ms) else {
             return false;
         };
@@ -231,29 +217,23 @@ mod tests {
         clock
     }
 
-    fn log_time(clock: &mut Clock, term: u64, applied_ms: u64) -> u64 {
-        clock.entry_times(term, applied_ms).clock_ms
-    }
-
     #[test]
-    fn log_time_advances_only_while_this_replica_leads_and_runs() {
+    fn log_time_follows_local_time_and_not_the_wall_clock() {
         let mut clock = clock_at(100);
-        assert_eq!(log_time(&mut clock, 1, 40), 40);
-        clock.advance(Duration::from_millis(300), 5_000, PAUSE);
-        assert_eq!(log_time(&mut clock, 1, 40), 240);
+        clock.start_log_time(40);
+        clock.advance(Duration::from_millis(300), 900_000, PAUSE);
+        assert_eq!(clock.log_ms(), 240);
         assert!(clock.advance(Duration::from_secs(9), 5_000, PAUSE), "the process was paused");
-        assert_eq!(log_time(&mut clock, 1, 40), 240);
-        // Another replica led meanwhile.
-        assert_eq!(log_time(&mut clock, 3, 1_000), 1_000);
+        assert_eq!(clock.log_ms(), 8_940);
     }
 
     #[test]
     fn skipped_time_brings_timers_closer() {
         let mut clock = clock_at(100);
-        assert_eq!(log_time(&mut clock, 1, 40), 40);
+        clock.start_log_time(40);
         assert_eq!(clock.local_time_of(1_040), Some(Duration::from_millis(1_100)));
         clock.advance_log_time(Duration::from_millis(990));
-        assert_eq!(log_time(&mut clock, 1, 40), 1_030);
+        assert_eq!(clock.log_ms(), 1_030);
         assert_eq!(clock.local_time_of(1_040), Some(Duration::from_millis(110)));
         assert_eq!(clock.local_time_of(1_030), None, "this timer is due");
     }
@@ -275,14 +255,14 @@ mod tests {
         clock.advance(WAKE_TIMEOUT, 0, PAUSE);
         assert!(clock.must_wake(Some(1_000), 0, 1_002), "that entry was lost");
         // Log time is replicated also long before the timer fires.
-        assert!(clock.must_wake(Some(90_000), 0, LOST_MAX_MS));
+        assert!(clock.must_wake(Some(90_000), 0, STALE_MAX_MS));
     }
 
     #[test]
     fn entry_that_only_brings_log_time_does_not_delay_the_timer() {
-        let (mut clock, timer_ms) = (clock_at(0), LOST_MAX_MS + 150);
-        assert!(clock.must_wake(Some(timer_ms), 0, LOST_MAX_MS));
-        assert!(clock.must_wake(Some(timer_ms), LOST_MAX_MS, timer_ms));
+        let (mut clock, timer_ms) = (clock_at(0), STALE_MAX_MS + 150);
+        assert!(clock.must_wake(Some(timer_ms), 0, STALE_MAX_MS));
+        assert!(clock.must_wake(Some(timer_ms), STALE_MAX_MS, timer_ms));
     }
 
     #[test]

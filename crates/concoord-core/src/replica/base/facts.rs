@@ -7,7 +7,7 @@ use concoord_protocol::code::Direction;
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Member, ReplicaId, View};
 
-use super::{Clock, Environment, HealthReports, Liveness, Phase, Renewal};
+use super::{CatchUp, Clock, Environment, HealthReports, Liveness, Phase, Renewal};
 use crate::machine::Machine;
 use crate::raft::Consensus;
 use crate::replica::events::Config;
@@ -25,6 +25,7 @@ pub(crate) struct Facts<'a> {
     pub(crate) health_reports: &'a HealthReports,
     pub(crate) environment: &'a Environment,
     pub(super) renewal: &'a Renewal,
+    pub(super) catch_up: &'a CatchUp,
 }
 
 impl<'a> Facts<'a> {
@@ -81,9 +82,15 @@ impl<'a> Facts<'a> {
         self.view().version < self.lowest_live_version()
     }
 
-    /// Whether reads must wait, because they might run under the rules or with the classes of an old release.
+    /// Whether reads must wait, because they might run under the rules or with the classes of an old release,
+    /// or might see what has expired during an outage.
     pub(crate) fn delays_reads(&self) -> bool {
-        self.awaits_version_raise() || self.awaits_renewal()
+        self.awaits_version_raise() || self.awaits_renewal() || self.is_catching_up()
+    }
+
+    /// Whether this leader has yet to [catch up](super::catch_up) with an outage.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        self.is_serving_leader() && !self.catch_up.is_done(self.consensus)
     }
 
     /// Whether this leader holds back hosted calls and all reads, until it has begun the

@@ -59,6 +59,7 @@ impl RequestKey {
             | Command::Salt(_)
             | Command::EndReaders
             | Command::Renew { .. }
+            | Command::SetOrigin(_)
             | Command::DropOldEvents => None,
         }
     }

@@ -137,12 +137,20 @@ impl Requests {
             self.collects_until = Some(self.proposed_at + BATCH_DELAY_MAX);
             return QueueProgress::CallsWait;
         }
-        let applied_ms = state.restores.entry_time_of(state.clock_ms);
-        let times = parts.clock.entry_times(parts.consensus.term(), applied_ms);
+        let term = parts.consensus.term();
+        let has_log_time = parts.catch_up.start(parts.clock, parts.consensus, parts.machine);
+        let times = parts.catch_up.entry_times(parts.clock, term, state);
+        let (capacity, origin, firing) = if has_log_time {
+            (capacity, parts.catch_up.new_origin(parts.clock, state), parts.catch_up.firing())
+        } else {
+            (Capacity::Verdicts, None, None)
+        };
         // Timers of objects fire when an entry is applied. Propose one if no call does it in time.
         if capacity == Capacity::Any {
             let log_ms = state.restores.log_time_of(times.clock_ms);
-            if let Some(command) = self.timers.next(log_ms, &mut self.gate.majority, parts) {
+            if firing.is_none()
+                && let Some(command) = self.timers.next(log_ms, &mut self.gate.majority, parts)
+            {
                 self.queue.push(command);
             }
             self.drop_abandoned();
@@ -154,11 +162,14 @@ impl Requests {
             self.queue.len()
         };
         // The salt shares an entry with the first other commands, so nothing runs in this term without it.
-        let term = parts.consensus.term();
-        let needs_salt = most > 0 && self.lacks_salt(state, term);
+        let has_commands = most > 0 || origin.is_some() || firing.is_some();
+        let needs_salt = has_commands && self.lacks_salt(state, term);
         let salt = if needs_salt { Some(Command::Salt(parts.config.salt)) } else { None };
+        // These precede the queue, whatever the capacity is. They all fit into the first entry.
+        let first = [salt, origin, firing];
+        let commands = first.iter().flatten().chain(self.queue.iter().take(most));
         let mut proposed = 0;
-        for (entry, commands) in pack(times, salt.iter().chain(self.queue.iter().take(most))) {
+        for (entry, commands) in pack(times, commands) {
             // The consensus refuses entries while too many are uncommitted. The rest stays in the
             // queue.
             if parts.consensus.uncommitted_bytes() > bytes_max {
@@ -170,15 +181,16 @@ impl Requests {
             }
             proposed += commands;
         }
-        if needs_salt && proposed > 0 {
-            self.salted_term = Some(term);
-            // The salt was not in the queue.
-            proposed -= 1;
+        let index = parts.consensus.last_index();
+        if proposed > 0 {
+            for command in first.iter().flatten() {
+                self.note_first_command(command, (index, term), parts);
+                proposed -= 1;
+            }
         }
         if proposed > 0 {
             self.proposed_at = parts.clock.now();
         }
-        let index = parts.consensus.last_index();
         let empties_queue = proposed == self.queue.len();
         let may_include_calls = proposed > 0 && capacity == Capacity::Any;
         if empties_queue || may_include_calls {
@@ -198,6 +210,21 @@ impl Requests {
         });
         let has_moved = capacity == Capacity::Any && (proposed > 0 || empties_queue);
         if has_moved { QueueProgress::CallsMoved } else { QueueProgress::CallsWait }
+    }
+
+    /// Records that a command that was not in the queue is in the log, at or before this index.
+    fn note_first_command(
+        &mut self,
+        command: &Command,
+        (index, term): (u64, u64),
+        parts: &mut Proposing<'_>,
+    ) {
+        parts.catch_up.proposed(command, index);
+        if let Command::Salt(_) = command {
+            self.salted_term = Some(term);
+        } else if let Command::Fire(_) = command {
+            self.timers.proposed_in(term, index);
+        }
     }
 
     /// Takes the commands that may be forwarded now from the queue. They keep their order, so the

@@ -2,7 +2,7 @@
 //!
 //! Each entry fires a few hosted timers that are due. If more are due, they fire in *turns*: extra
 //! entries that each fire a batch of timers. Only one turn is unfinished at a time, so calls run
-//! between the turns.
+//! between the turns. Only the timers of an outage fire all at once, before any call (`base::catch_up`).
 
 use std::time::Duration;
 
@@ -104,6 +104,12 @@ impl TimerTurns {
 
     pub(super) const fn proposed(&mut self, index: u64) {
         self.open = OpenTurn::Proposed(index);
+    }
+
+    /// Records a turn that [`TimerTurns::next`] has not begun.
+    pub(super) const fn proposed_in(&mut self, term: u64, index: u64) {
+        self.term = term;
+        self.proposed(index);
     }
 
     pub(super) fn queue_cleared(&mut self) {

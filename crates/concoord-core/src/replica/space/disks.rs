@@ -23,7 +23,7 @@
 //!    take half of the space that is still free, which is a third of the space that was free before.
 //!    The operator may set a lower limit. If the backlog exceeds its limit at the leader, or at enough
 //!    others that no quorum has room, the leader proposes only the *verdict* that skips or keeps the
-//!    hanging call. Calls wait, and none is refused. Log time stands still, so no lease ends. While the
+//!    hanging call. Calls wait, and none is refused. While the
 //!    stores write the backlog afterwards, the disks may look full. So the first calls in the leader's
 //!    queue are logged before a new refusal takes effect.
 //! 6. No checkpoint completes while an object can't be saved. Calls can't wait for that to end, since
