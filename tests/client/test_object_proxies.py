@@ -250,7 +250,7 @@ def test_session_gives_the_usual_proxies_of_its_own_classes(session, name):
     assert type(session.get(concoord.object.Lock, name)) is Lock
     assert session.get(Semaphore, name, value=2).acquire()
     assert session.get(Jobs, "mail").session.number == session.number
-    assert session.jobs("mail").task(lambda _job: None).strict_steps
+    assert session.jobs("mail").task(lambda _job: None).queue == "mail"
 
 
 def test_functions_of_concoord_take_the_proxy(session, name):

@@ -20,41 +20,29 @@ if TYPE_CHECKING:
 
 pytestmark = [pytest.mark.pages, pytest.mark.usefixtures("empty_folder")]
 
-# On a slow machine, a trial replay would mistake a delay for a pause in the task.
-PATIENT_TRIAL_REPLAYS = """
-from concoord._jobs import trial_replay
-trial_replay.IDLE_SECONDS = trial_replay.PATIENCE_SECONDS = 60
-"""
-
 
 @pytest.mark.cluster
 @pytest.mark.parametrize("page", ["jobs", "locks", "data", "schedule", "rate-limiter"])
 def test_examples_print_their_comments_in_order(tmp_path: Path, page: str) -> None:
     program = "\n".join(blocks(f"docs/reference/objects/{page}.md", "python"))
     file = tmp_path / "example.py"
-    file.write_text(PATIENT_TRIAL_REPLAYS + program)
+    file.write_text(program)
     assert ")  # " in program
     assert_comments_show([program], python(file))
 
 
 @pytest.mark.parametrize(
-    ("raised", "runs_again"),
-    [
-        ("same", True),
-        ("from", True),
-        ("in handler", True),
-        ("fatal", False),
-        ("unrelated", False),
-    ],
+    ("raised", "attempts"),
+    [("same", 1), ("from", 1), ("fatal", 1), ("in handler", 2), ("unrelated", 2)],
 )
-def test_stored_failure_is_forgotten_as_the_table_says(raised: str, *, runs_again: bool) -> None:
+def test_job_is_dead_at_once_as_the_table_says(raised: str, attempts: int) -> None:
     jobs, calls = Jobs("127.0.0.1:14000"), []
 
     def ship() -> None:
         calls.append("ship")
         raise ConnectionError
 
-    @jobs.task(max_attempts=1)
+    @jobs.task(max_attempts=2, backoff=0)
     def task(job: Job) -> None:
         try:
             job.step("ship", ship)
@@ -71,9 +59,9 @@ def test_stored_failure_is_forgotten_as_the_table_says(raised: str, *, runs_agai
     with LocalJobs(jobs) as local:
         handle = task.start()
         local.run()
-        assert handle.retry()
-        local.run()
-    assert len(calls) == 1 + runs_again
+        shown = jobs.show(handle.id)
+    assert shown is not None
+    assert (shown["state"], shown["attempt"], len(calls)) == ("dead", attempts, 2)
 
 
 @pytest.mark.parametrize(("day", "state"), [(2, "done"), (3, "sleeping")])

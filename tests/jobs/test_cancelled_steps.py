@@ -1,44 +1,23 @@
-"""A job gets a warning if a step was cancelled, but its thread may still have an effect."""
+"""A job waits for the thread of a cancelled step, which may still have an effect."""
 
 # ruff: noqa: F811 - fixtures
 
 import asyncio
 import contextlib
 import threading
-from concurrent.futures import ThreadPoolExecutor
-from unittest.mock import patch
 
 import pytest
-from support.local_tasks import deploy, jobs, local  # noqa: F401
+from support.local_tasks import deploy, flaky, jobs, local  # noqa: F401
 from support.waiting import until
 
-from concoord._jobs import execution
-
-
-@pytest.fixture(autouse=True, params=["strict queue", "default"])
-def _strictness(request, jobs):
-    jobs._strict_steps = request.param == "strict queue"
+from concoord._jobs.losers import Losers
 
 
 def fail():
     raise ConnectionError
 
 
-def outlast(name, effects, effect):
-    """Wait until the effect `name` has happened, and only then have the effect `effect`."""
-    until(lambda: name in effects)
-    effects.append(effect)
-
-
-def warnings_of(jobs, local, task):
-    handle = deploy(jobs, task).start()
-    for _ in range(3):
-        local.advance(minutes=1)
-    assert handle.status() == "done"
-    return list(jobs.show(handle.id)["warnings"])
-
-
-def test_concurrent_step_goes_on_after_a_failure_in_gather(jobs, local):
+def test_concurrent_step_goes_on_after_a_failure_in_gather(jobs):
     async def task(job):
         has_refunded = asyncio.Event()
         shipping = asyncio.create_task(job.step("ship", has_refunded.wait))
@@ -48,21 +27,30 @@ def test_concurrent_step_goes_on_after_a_failure_in_gather(jobs, local):
             await job.step("refund", has_refunded.set)
         await shipping
 
-    assert warnings_of(jobs, local, task) == []
+    assert deploy(jobs, task).start().result() is None
 
 
 @pytest.mark.parametrize("form", ["group", "wait_for", "cancel"])
-def test_next_step_warns_if_the_thread_of_a_cancelled_step_still_runs(jobs, local, form):
+def test_next_step_waits_for_the_thread_of_a_cancelled_step(jobs, monkeypatch, form):
+    def are_working(losers):
+        if answer := ask(losers):
+            is_awaited.set()
+        return answer
+
     async def task(job):
         def ship():
             has_begun.set()
-            outlast("refund", effects, "ship")
+            until(lambda: is_awaited.is_set() or effects)
+            effects.append("ship")
+
+        async def ship_in_thread():
+            await asyncio.to_thread(ship)
 
         async def mail():
             await asyncio.to_thread(has_begun.wait)
             fail()
 
-        shipping = job.step("ship", asyncio.to_thread, ship)
+        shipping = job.step("ship", ship_in_thread)
         with contextlib.suppress(Exception):
             if form == "group":
                 async with asyncio.TaskGroup() as group:
@@ -75,56 +63,51 @@ def test_next_step_warns_if_the_thread_of_a_cancelled_step_still_runs(jobs, loca
             pending.cancel()
         await job.step("refund", effects.append, "refund")
 
-    has_begun = threading.Event()
+    has_begun, is_awaited = threading.Event(), threading.Event()
+    ask = Losers.are_working.fget
+    monkeypatch.setattr(Losers, "are_working", property(are_working))
     effects = []
-    expected = ["the step 'ship' was cancelled, but its thread still runs"]
-    assert warnings_of(jobs, local, task) == expected
-    until(lambda: effects == ["refund", "ship"])
+    deploy(jobs, task).start().result()
+    assert effects == ["ship", "refund"]
 
 
-@pytest.mark.parametrize("succeeds", [True, False])
-def test_end_of_the_task_warns_if_the_thread_of_a_cancelled_step_has_succeeded(
-    jobs, local, succeeds
-):
-    async def task(job):
-        def ship():
-            has_begun.set()
-            may_end.wait()
-            if not succeeds:
-                raise OSError
-
-        with ThreadPoolExecutor(1) as pool:
-            in_pool = asyncio.get_running_loop().run_in_executor
-            pending = asyncio.create_task(job.step("ship", in_pool, pool, ship))
-            await asyncio.to_thread(has_begun.wait)
-            pending.cancel()
-            await asyncio.wait([pending])
-            may_end.set()
-
-    has_begun = threading.Event()
-    may_end = threading.Event()
-    expected = ["the step 'ship' was cancelled, but its thread has succeeded"] * succeeds
-    assert warnings_of(jobs, local, task) == expected
-
-
-@pytest.mark.parametrize("form", ["cancel", "leave"])
-def test_end_of_the_task_warns_if_the_thread_of_an_unfinished_step_still_runs(jobs, local, form):
-    async def task(job):
-        def ship():
-            has_begun.set()
-            may_end.wait()
-
-        in_pool = asyncio.get_running_loop().run_in_executor
-        pending = asyncio.create_task(job.step("ship", in_pool, pool, ship))
-        await asyncio.to_thread(has_begun.wait)
-        if form == "cancel":
-            pending.cancel()
-
-    has_begun = threading.Event()
-    may_end = threading.Event()
-    with ThreadPoolExecutor(1) as pool, patch.object(execution, "ORPHAN_SECONDS", 0.05):
+def test_function_of_a_step_may_stop_waiting_for_its_own_thread(jobs):
+    async def ask():
         try:
-            warnings = warnings_of(jobs, local, task)
-        finally:
-            may_end.set()
-    assert warnings == ["the step 'ship' was cancelled, but its thread still runs"]
+            async with asyncio.timeout(0.01):
+                await asyncio.to_thread(may_end.wait)
+        except TimeoutError:
+            return "late"
+
+    async def task(job):
+        answer = await job.step("ask", ask)
+        await job.step("next", may_end.set)
+        return answer
+
+    may_end = threading.Event()
+    assert deploy(jobs, task).start().result() == "late"
+
+
+@pytest.mark.parametrize("is_inner", [False, True])
+def test_step_that_an_error_beside_it_has_cancelled_runs_again(jobs, is_inner):
+    async def fail_once():
+        await has_begun.wait()
+        other()
+
+    async def work():
+        if not has_begun.is_set():
+            has_begun.set()
+            await asyncio.Event().wait()
+        return "shipped"
+
+    async def both(job):
+        async with asyncio.TaskGroup() as group:
+            shipping = group.create_task(job.step("ship", work))
+            group.create_task(fail_once())
+        return shipping.result()
+
+    async def task(job):
+        return await (job.step("both", both, job) if is_inner else both(job))
+
+    has_begun, other = asyncio.Event(), flaky(OSError())
+    assert deploy(jobs, task).start().result() == "shipped"

@@ -1,4 +1,4 @@
-"""When a step's failure is final, when the step runs again, and which warnings the job gets."""
+"""How a step retries, when its failure is final, and when `retry` runs the step again."""
 
 # ruff: noqa: F811 - fixtures
 
@@ -14,11 +14,12 @@ from unittest.mock import Mock
 import pydantic
 import pytest
 from support.local_tasks import deploy, done, either, flaky, jobs, local  # noqa: F401
+from support.waiting import until
 
-from concoord import aio, encode
+from concoord import Caller, aio, encode
 from concoord._jobs import ledger, run
-from concoord.exception import FatalJobError, JobFailedError
-from concoord.proxy.jobs import Jobs
+from concoord.exception import FatalJobError, JobFailedError, RefusedError
+from concoord.proxy.jobs import AsyncJob, Jobs
 
 
 def order(effects, ending):
@@ -45,57 +46,227 @@ def order(effects, ending):
     return task
 
 
-ENDINGS = pytest.mark.parametrize("ending", ["raise", "from", "after a sleep"])
-
-
-@ENDINGS
-def test_strict_job_that_has_refunded_ships_only_if_an_operator_says_so(jobs, either, ending):
+@pytest.mark.parametrize("ending", ["raise", "from", "after a sleep"])
+def test_job_that_has_refunded_ships_only_if_an_operator_says_so(jobs, either, ending):
     effects = []
-    handle = deploy(jobs, either(order(effects, ending)), strict_steps=True).start()
-    for attempt in 1, 2:
-        with pytest.raises(JobFailedError, match=r"'ship' is final, since 'refund'.*failed_steps"):
-            handle.result()
-        assert (effects, jobs.show(handle.id)["attempt"]) == (["charge", "refund"], attempt)
-        assert handle.retry(failed_steps=attempt == 2)
+    handle = deploy(jobs, either(order(effects, ending))).start()
+    advice = r"'ship' is final, since '(refund|nap)'.*failed_steps"
+    with pytest.raises(JobFailedError, match=advice):
+        handle.result()
+    with pytest.raises(RefusedError, match=advice):
+        handle.retry()
+    shown = jobs.show(handle.id)
+    assert (effects, shown["attempt"], shown["state"]) == (["charge", "refund"], 1, "dead")
+    assert handle.retry(failed_steps=True)
     assert (handle.result(), effects) == (None, ["charge", "refund", "ship"])
     assert not handle.retry(failed_steps=True)
 
 
-@ENDINGS
-def test_job_without_strict_steps_refunds_and_ships_with_a_warning(jobs, either, ending):
-    effects = []
-    handle = deploy(jobs, either(order(effects, ending))).start()
-    assert (handle.result(), effects) == (None, ["charge", "refund", "ship"])
-    before, after = jobs.show(handle.id)["warnings"]
-    assert "'ship' will run again, although 'refund' has begun" in before
-    assert "ended without the stored step 'refund'" in after
-
-
-@pytest.mark.parametrize("proxy", [Jobs, aio.Jobs])
-def test_queue_sets_the_default_of_strict_steps_for_its_tasks(proxy):
-    strict = proxy("127.0.0.1:1", strict_steps=True)
-    strict.connect_to("127.0.0.1:2")
-    assert strict.task(name="a")(lambda job: None).strict_steps
-    assert not strict.task(name="b", strict_steps=False)(lambda job: None).strict_steps
-    assert not proxy("127.0.0.1:1").task(lambda job: None).strict_steps
-
-
-def test_strict_job_retries_a_failure_that_no_step_has_followed(jobs):
-    card = flaky(*(OSError() for _ in range(3)))
-
-    async def pay(job):
-        with contextlib.suppress(OSError):
-            return await job.step("card", card)
-        return await job.step("card", card)
-
-    async def pack(job):
-        await job.step("pack", asyncio.sleep, 0.01)
-        await job.step("label", int)
+def test_passing_error_does_not_reach_the_handler(jobs, either):
+    model, release = flaky(*(OSError() for _ in range(4))), Mock()
 
     async def task(job):
-        return await asyncio.gather(pay(job), pack(job))
+        try:
+            return await done(job.step("model", model))
+        except Exception:
+            await done(job.step("release", release))
+            raise
 
-    assert deploy(jobs, task, strict_steps=True).start().result() == ["paid", None]
+    assert deploy(jobs, either(task), max_attempts=5).start().result() == "paid"
+    assert not release.called
+
+
+@pytest.mark.parametrize("backoff", [0, 1])
+def test_uncaught_failure_ends_the_job_and_a_retry_gives_the_step_all_its_tries_again(
+    jobs, local, either, backoff
+):
+    tries = []
+
+    def pay(job):
+        tries.append(job.attempt)
+        raise OSError(f"try {job.attempt}")
+
+    async def task(job):
+        await done(job.step("before", tries.append, "before"))
+        await done(job.step("pay", pay, job))
+
+    handle = deploy(jobs, either(task), backoff=backoff).start()
+    for attempt in 1, 2:
+        for _ in range(3):
+            local.advance(2)
+        shown = jobs.show(handle.id)
+        assert (shown["state"], shown["error"]) == ("dead", "OSError: try 3")
+        assert (shown["attempt"], tries) == (attempt, ["before", *[1, 2, 3] * attempt])
+        assert jobs.counts()["totals"]["failed"] == 3 * attempt
+        assert handle.retry()
+
+
+def test_job_that_waits_for_its_next_try_shows_the_error_and_frees_its_slot(jobs, local, either):
+    async def task(job, function):
+        return await done(job.step("pay", functions[function]))
+
+    functions = {"flaky": flaky(OSError("the bank is down")), "plain": int}
+    task = deploy(jobs, either(task), backoff="1h", concurrency=1)
+    first, second = task.start("flaky", key="ada"), task.start("plain", key="ada")
+    assert (second.result(), first.status()) == (0, "sleeping")
+    shown = jobs.show(first.id)
+    assert shown["error"] == "OSError: the bank is down"
+    assert "Traceback" in shown["attempts"][0]["traceback"]
+    assert [(it["name"], it["kind"]) for it in shown["steps"]] == [
+        ("pay", "retry"),
+        ("pay", "pause"),
+    ]
+    local.advance(hours=1)
+    assert first.result() == "paid"
+
+
+def test_tries_of_a_step_take_no_room_in_the_job(jobs, local, monkeypatch):
+    monkeypatch.setattr("concoord.object._jobsteps.STEPS_MAX", 2)
+    poll = flaky(*(OSError("x" * 500_000) for _ in range(9)))
+    task = deploy(jobs, lambda job: job.step("poll", poll), max_attempts=10, backoff=1)
+    handle = task.start()
+    for _ in range(9):
+        local.advance(hours=1)
+    assert handle.result() == "paid"
+
+
+@pytest.mark.parametrize(
+    "create", [Jobs, aio.Jobs, lambda *_, **it: Jobs("127.0.0.1:1").task(**it)(lambda job: None)]
+)
+def test_strict_steps_is_no_option(create):
+    with pytest.raises(TypeError, match=r"strict_steps|takes no arguments"):
+        create("127.0.0.1:1", strict_steps=False)
+
+
+def lose_worker(local):
+    """Let the worker die in the function of a step."""
+    local.objects.end_session()
+    local.objects.caller = Caller(session=local.objects.caller.session + 1)
+
+
+def test_try_that_has_lost_its_worker_counts(jobs, local):
+    tries = []
+
+    def note(job, name):
+        tries.append((name, job.attempt))
+        if len(tries) == 2:
+            lose_worker(local)
+
+    deploy(jobs, lambda job: [job.step(it, note, job, it) for it in "abc"]).start().result()
+    assert tries == [("a", 1), ("b", 1), ("b", 2), ("c", 1)]
+
+
+def test_retry_keeps_a_failure_whose_refund_has_only_begun(jobs, local):
+    ship = Mock(side_effect=FatalJobError)
+    refund = Mock(side_effect=lambda: refund.call_count == 1 and lose_worker(local))
+
+    def task(job):
+        try:
+            job.step("ship", ship)
+        except FatalJobError:
+            job.step("refund", refund)
+
+    handle = deploy(jobs, task, max_attempts=1).start()
+    with pytest.raises(JobFailedError, match="the worker has died"):
+        handle.result()
+    assert (handle.retry(), handle.result()) == (True, None)
+    assert (ship.call_count, refund.call_count) == (1, 2)
+
+
+def test_retry_repeats_a_failed_refund_but_not_the_failure_before_it(jobs):
+    ship, refund = flaky(OSError()), flaky(OSError())
+
+    def task(job):
+        try:
+            job.step("ship", ship)
+        except OSError:
+            return job.step("refund", refund)
+
+    handle = deploy(jobs, task, max_attempts=1).start()
+    with pytest.raises(JobFailedError):
+        handle.result()
+    assert (handle.retry(), handle.result(), ship.call_count) == (True, "paid", 1)
+
+
+def test_own_exception_of_the_task_uses_attempts_but_no_further_tries(jobs):
+    card = flaky(*(OSError() for _ in range(3)))
+
+    def task(job):
+        with contextlib.suppress(OSError):
+            return job.step("card", card)
+        raise ValueError("not paid")
+
+    handle = deploy(jobs, task).start()
+    with pytest.raises(JobFailedError, match=r"not paid$"):
+        handle.result()
+    assert (card.call_count, jobs.show(handle.id)["attempt"]) == (3, 3)
+    assert (handle.retry(), handle.result()) == (True, "paid")
+
+
+def test_stored_failure_stays_final_if_the_task_gets_more_attempts(jobs, local):
+    ship = flaky(OSError())
+
+    def task(job):
+        try:
+            return job.step("ship", ship)
+        except OSError:
+            job.sleep("nap", 5)
+
+    handle = deploy(jobs, task, max_attempts=1).start()
+    local.run()
+    deploy(jobs, task, max_attempts=5)
+    local.advance(5)
+    assert (handle.result(), ship.call_count) == (None, 1)
+
+
+@pytest.mark.parametrize("is_wrapped", [False, True])
+def test_outer_step_does_not_repeat_the_final_failure_of_an_inner_one(jobs, either, is_wrapped):
+    calls = []
+
+    def inner(job):
+        calls.append(f"inner {job.attempt}")
+        raise OSError
+
+    async def outer(job):
+        calls.append(f"outer {job.attempt}")
+        try:
+            await done(job.step("inner", inner, job))
+        except OSError as error:
+            if is_wrapped:
+                raise ValueError from error
+            raise
+
+    async def task(job):
+        await done(job.step("outer", either(outer), job))
+
+    handle = deploy(jobs, either(task), backoff="1h").start()
+    with pytest.raises(JobFailedError):
+        handle.result()
+    assert calls == ["outer 1", "inner 1", "inner 2", "inner 3"]
+    assert handle.retry()
+    with pytest.raises(JobFailedError):
+        handle.result()
+    assert len(calls) == 8
+
+
+@pytest.mark.parametrize("backoff", [0, 1])
+def test_step_tries_again_after_a_time_out_in_its_function(jobs, local, either, backoff):
+    def fetch(job, is_slow):
+        if not is_slow:
+            return "page"
+        return asyncio.Event().wait() if isinstance(job, AsyncJob) else until(lambda: job.lost)
+
+    async def get(job):
+        is_slow = job.attempt == 1
+        seconds = 0.01 if is_slow else 60
+        return await done(job.timeout("limit", seconds, job.step, "fetch", fetch, job, is_slow))
+
+    async def task(job):
+        return await done(job.step("get", either(get), job))
+
+    handle = deploy(jobs, either(task), backoff=backoff).start()
+    local.advance(1)
+    assert handle.result() == "page"
 
 
 @pytest.mark.parametrize("handler", [["cancel"], ["cancel", "notify"]], ids=len)
@@ -114,7 +285,7 @@ def test_run_begins_no_step_if_an_earlier_asyncio_time_out_does_not_recur(jobs, 
             await asyncio.gather(*(job.step(it, effects.append, it) for it in handler))
             raise OSError from None
 
-    handle = deploy(jobs, task, strict_steps=True).start()
+    handle = deploy(jobs, task).start()
     local.run()
     assert effects == handler
     assert "use job.timeout" in jobs.show(handle.id)["waits_for"]
@@ -136,7 +307,7 @@ def test_new_step_waits_for_an_earlier_asyncio_time_out_to_recur(jobs, monkeypat
         await job.sleep("nap")
 
     monkeypatch.setattr(ledger.Ledger, "saved_seconds", lambda _: 9)
-    assert (deploy(jobs, task, strict_steps=True).start().result(), effects) == (None, ["cancel"])
+    assert (deploy(jobs, task).start().result(), effects) == (None, ["cancel"])
 
 
 @pytest.mark.parametrize("is_beside", [False, True])
@@ -152,12 +323,12 @@ def test_task_that_ends_without_a_stored_step_gets_a_warning(jobs, is_beside):
         await asyncio.sleep(0.01)
         await job.step("cancel", int)
 
-    handle = deploy(jobs, task, strict_steps=True).start()
+    handle = deploy(jobs, task).start()
     handle.result()
     assert "ended without the stored step 'cancel'" in jobs.show(handle.id)["warnings"][0]
 
 
-def test_strict_step_that_sleeps_is_called_once(jobs, local, either):
+def test_step_that_sleeps_is_called_once(jobs, local, either):
     send = Mock(return_value=None)
 
     async def mail(job):
@@ -167,7 +338,7 @@ def test_strict_step_that_sleeps_is_called_once(jobs, local, either):
     async def task(job):
         await done(job.step("mail", either(mail), job))
 
-    handle = deploy(jobs, either(task), strict_steps=True).start()
+    handle = deploy(jobs, either(task)).start()
     local.advance(hours=1)
     with pytest.raises(JobFailedError, match="'nap' waits inside the step 'mail'"):
         handle.result()
@@ -187,7 +358,7 @@ def test_job_whose_inner_step_does_not_fit_is_declined_before_any_call(jobs, loc
 
     calls = []
     model = define_price(monkeypatch, amount=(int, ...))
-    task = deploy(jobs, lambda job: job.step("outer", outer, job), strict_steps=True, backoff=1)
+    task = deploy(jobs, lambda job: job.step("outer", outer, job), backoff=1)
     handle = task.start()
     local.run()
     define_price(monkeypatch, cents=(int, ...))
@@ -220,7 +391,7 @@ def test_job_dies_if_an_unfit_inner_result_is_noticed_only_inside_its_outer_step
 
     calls = []
     model = define_price(monkeypatch, amount=(int, ...))
-    handle = deploy(jobs, task, strict_steps=True, backoff=1).start()
+    handle = deploy(jobs, task, backoff=1).start()
     local.run()
     define_price(monkeypatch, cents=(int, ...))
     for _ in range(3):
@@ -228,9 +399,8 @@ def test_job_dies_if_an_unfit_inner_result_is_noticed_only_inside_its_outer_step
     assert (calls, handle.status()) == ([1, 2], "dead")
 
 
-@pytest.mark.parametrize("is_strict", [False, True])
 @pytest.mark.parametrize("removed", ["first", "second"])
-def test_step_of_a_gather_may_be_removed_from_the_code(jobs, local, is_strict, removed):
+def test_step_of_a_gather_may_be_removed_from_the_code(jobs, local, removed):
     async def task(job):
         await asyncio.gather(*(job.step(it, functions[it]) for it in list(functions)))
         await job.sleep("nap", 5)
@@ -240,19 +410,16 @@ def test_step_of_a_gather_may_be_removed_from_the_code(jobs, local, is_strict, r
         await asyncio.sleep(0.05)
 
     functions = {"first": int, "second": int, "last": last}
-    handle = deploy(jobs, task, strict_steps=is_strict).start()
+    handle = deploy(jobs, task).start()
     local.run()
     del functions[removed]
     local.advance(10)
     assert handle.status() == "done"
 
 
-@pytest.mark.parametrize("is_strict", [False, True])
-def test_result_that_can_not_be_read_counts_only_if_the_task_asks_for_it(
-    jobs, local, monkeypatch, is_strict
-):
+def test_result_that_can_not_be_read_counts_only_if_the_task_asks_for_it(jobs, local, monkeypatch):
     async def task(job):
-        beside = [job.step("old", bytes, 7)] if job.attempt == 1 else []
+        beside = [] if pay.called else [job.step("old", bytes, 7)]
         await asyncio.gather(job.step("kept", int), *beside, job.step("pay", pay_later))
 
     async def pay_later():
@@ -266,7 +433,7 @@ def test_result_that_can_not_be_read_counts_only_if_the_task_asks_for_it(
 
     pay = flaky(OSError())
     read = run.read_stored
-    handle = deploy(jobs, task, strict_steps=is_strict, backoff=5).start()
+    handle = deploy(jobs, task, backoff=5).start()
     local.run()
     monkeypatch.setattr(run, "read_stored", refusing)
     local.advance(10)
@@ -289,34 +456,34 @@ def notifying(send):
 
 def test_job_that_dies_of_a_caught_failure_names_the_remedy(jobs, either):
     send = {"ann": flaky(ConnectionError()), "bob": flaky()}
-    handle = deploy(jobs, either(notifying(send))).start()
-    remedy = r"not sent .* 'ann' is stored.*failed_steps=True"
+    handle = deploy(jobs, either(notifying(send)), max_attempts=1).start()
+    remedy = r"not sent .* 'ann' is final.*failed_steps=True"
     with pytest.raises(JobFailedError, match=remedy):
         handle.result()
     assert (handle.retry(failed_steps=True), handle.result()) == (True, None)
     assert [it.call_count for it in send.values()] == [2, 1]
 
 
-def test_strict_task_keeps_a_caught_failure(jobs):
+def test_task_keeps_a_caught_failure(jobs):
     card = flaky(OSError())
 
     def task(job):
         with contextlib.suppress(OSError):
-            job.step("card", card)
+            job.step_with(attempts=1)("card", card)
         return job.step("debit", debit)
 
     debit = flaky(OSError())
-    assert deploy(jobs, task, strict_steps=True).start().result() == "paid"
+    assert deploy(jobs, task).start().result() == "paid"
     assert card.call_count == 1
 
 
-def test_strict_task_declines_a_job_whose_stored_step_it_skips(jobs, local):
+def test_task_declines_a_job_whose_stored_step_it_skips(jobs, local):
     def code_with(step_name):
         return lambda job: (job.step(step_name, int), job.sleep("pause", 10))
 
-    handle = deploy(jobs, code_with("card"), strict_steps=True).start()
+    handle = deploy(jobs, code_with("card")).start()
     local.advance(1)
-    deploy(jobs, code_with("renamed"), strict_steps=True)
+    deploy(jobs, code_with("renamed"))
     local.advance(10)
     assert "skipped the stored step 'card'" in jobs.show(handle.id)["waits_for"]
 
@@ -364,7 +531,7 @@ USES = pytest.mark.parametrize(
 def fetching(fetch, seconds_of):
     async def task(job):
         try:
-            return await done(job.step("get", fetch))
+            return await done(job.step_with(attempts=1)("get", fetch))
         except OSError as error:
             await done(job.sleep("pause", seconds_of(error)))
             await done(job.sleep("more", 5))
@@ -374,23 +541,9 @@ def fetching(fetch, seconds_of):
 
 
 @USES
-@pytest.mark.parametrize("count", [1, 3])
-def test_step_runs_again_if_the_task_needs_more_than_is_stored_of_its_failure(
-    jobs, local, either, failure, seconds_of, count
-):
-    fetch = flaky(*(failure() for _ in range(count)))
-    handle = deploy(jobs, either(fetching(fetch, seconds_of)), max_attempts=1).start()
-    local.advance(5)
-    local.advance(5)
-    assert (handle.result(), fetch.call_count) == ("paid", count + 1)
-    (warning,) = jobs.show(handle.id)["warnings"]
-    assert "the step 'get' runs again" in warning
-
-
-@USES
-def test_strict_task_is_told_that_its_exception_is_a_partial_copy(jobs, local, failure, seconds_of):
+def test_task_is_told_that_its_exception_is_a_partial_copy(jobs, local, failure, seconds_of):
     fetch = flaky(failure())
-    handle = deploy(jobs, fetching(fetch, seconds_of), strict_steps=True).start()
+    handle = deploy(jobs, fetching(fetch, seconds_of)).start()
     local.advance(5)
     with pytest.raises(JobFailedError, match=r"the step 'get' .* catch it inside the step"):
         handle.result()
@@ -403,24 +556,11 @@ def test_partly_stored_failure_is_not_retried_when_a_step_in_its_handler_fails(j
 
     def pay(job):
         try:
-            return job.step("card", card)
+            return job.step_with(attempts=1)("card", card)
         except OSError:
             return job.step("debit", debit)
 
     assert (deploy(jobs, pay).start().result(), card.call_count) == (1, 1)
-
-
-def test_stored_failures_leave_room_in_the_job_for_results(jobs):
-    poll = flaky(*(OSError("x" * 16_000) for _ in range(250)))
-
-    def task(job):
-        while True:
-            with contextlib.suppress(OSError):
-                return job.step("poll", poll), len(job.step("get", bytes, 500_000))
-
-    handle = deploy(jobs, task).start()
-    assert handle.result() == ("paid", 500_000)
-    assert "no room for the failure of 'poll'" in jobs.show(handle.id)["warnings"][0]
 
 
 def test_step_with_retries_sleeps_between_its_tries(jobs, local, either):
@@ -442,22 +582,6 @@ def test_step_with_retries_sleeps_between_its_tries(jobs, local, either):
     card.assert_called_with(7)
 
 
-@pytest.mark.parametrize("backoff", [0, 1])
-@pytest.mark.parametrize("is_strict", [False, True])
-def test_each_attempt_gives_a_step_all_its_tries(jobs, local, either, backoff, is_strict):
-    card = flaky(*(OSError() for _ in range(5)))
-
-    async def task(job):
-        return await done(job.step_with(attempts=3, backoff=backoff)("card", card)), job.attempt
-
-    handle = deploy(jobs, either(task), strict_steps=is_strict).start()
-    for _ in range(4):
-        local.run()
-        assert (handle.status() == "done") == (backoff == 0)
-        local.objects.advance(2)
-    assert (handle.result(), jobs.show(handle.id)["warnings"]) == (("paid", 2), [])
-
-
 def test_handler_sees_only_the_last_failure_of_a_step_with_retries(jobs, either):
     ship = flaky(OSError(1), OSError(2))
     refund = Mock(return_value=None)
@@ -470,7 +594,7 @@ def test_handler_sees_only_the_last_failure_of_a_step_with_retries(jobs, either)
             raise
 
     with pytest.raises(JobFailedError, match="is final"):
-        deploy(jobs, either(task), strict_steps=True).start().result()
+        deploy(jobs, either(task)).start().result()
     refund.assert_called_once_with(2)
 
 
@@ -485,19 +609,17 @@ def test_retries_inside_a_step_keep_the_job_on_its_worker(jobs):
     task = deploy(
         jobs,
         lambda job: job.step("outer", job.step_with(backoff=0.001), "card", card),
-        strict_steps=True,
     )
     assert task.start().result() == "paid"
 
 
 @pytest.mark.parametrize("backoff", [0, 1])
 @pytest.mark.parametrize("form", ["timeout", "step", "step in a timeout"])
-@pytest.mark.parametrize("is_strict", [False, True])
-def test_each_try_replays_inner_results_and_repeats_what_has_failed(
-    jobs, local, either, backoff, form, is_strict
+def test_inner_steps_retry_by_themselves_and_the_next_try_replays_them(
+    jobs, local, either, backoff, form
 ):
     login = Mock(return_value=None)
-    fetch = flaky(*(OSError() for _ in range(4)))
+    fetch, parse = flaky(OSError(), OSError()), flaky(ValueError())
     forms = {
         "timeout": lambda job: job.timeout("limit", 60, fetch),
         "step": lambda job: job.step("fetch", fetch),
@@ -506,27 +628,30 @@ def test_each_try_replays_inner_results_and_repeats_what_has_failed(
 
     async def get(job):
         await done(job.step("login", login))
-        return await done(forms[form](job))
+        return await done(forms[form](job)), parse(), job.attempt
 
     async def task(job):
-        return await done(job.step_with(backoff=backoff)("get", either(get), job)), job.attempt
+        return await done(job.step_with(backoff=backoff)("get", either(get), job))
 
-    handle = deploy(jobs, either(task), strict_steps=is_strict).start()
+    handle = deploy(jobs, either(task)).start()
     for _ in range(4):
         local.advance(2)
-    assert (handle.result(), login.call_count) == (("paid", 2), 1)
+    assert (handle.result(), login.call_count) == (("paid", "paid", 2), 1)
     assert not jobs.show(handle.id)["warnings"]
 
 
-def test_inner_steps_of_a_step_with_retries_may_run_in_a_pool(jobs):
+@pytest.mark.parametrize("backoff", [0, 0.05])
+def test_inner_steps_may_run_in_a_pool(jobs, local, backoff):
     parts = {"a": flaky(), "b": flaky(OSError())}
+    parse = flaky(ValueError())
 
     def get(job):
         with ThreadPoolExecutor() as pool:
-            return list(pool.map(job.step, parts, parts.values()))
+            return [*pool.map(job.step, parts, parts.values()), parse()]
 
-    task = deploy(jobs, lambda job: job.step_with(backoff=0)("get", get, job), max_attempts=1)
-    assert task.start().result() == ["paid", "paid"]
+    handle = deploy(jobs, lambda job: job.step("get", get, job), backoff=backoff).start()
+    local.advance(1)
+    assert (handle.result(), jobs.show(handle.id)["warnings"]) == (["paid"] * 3, [])
 
 
 @pytest.mark.parametrize("backoff", [0, 1])
@@ -536,7 +661,7 @@ def test_next_try_keeps_a_final_inner_failure(jobs, local, either, backoff):
     async def task(job):
         await done(job.step_with(backoff=backoff)("order", either(order(effects, "raise")), job))
 
-    handle = deploy(jobs, either(task), strict_steps=True).start()
+    handle = deploy(jobs, either(task)).start()
     for _ in range(4):
         local.advance(2)
     with pytest.raises(JobFailedError, match="is final"):

@@ -215,20 +215,20 @@ def test_jobs_are_retried_cancelled_and_deleted(cluster, run):
 def test_retry_forgets_stored_failures_only_if_it_is_asked_to(cluster, run):
     with Jobs(cluster.address, name="failed steps") as jobs:
 
-        @jobs.task(max_attempts=1, strict_steps=True)
+        @jobs.task(max_attempts=1)
         def order(job):
             try:
-                return job.step("ship", lambda: 1 // (job.attempt - 1))
+                return job.step("ship", lambda it: 1 // it, job.attempt - 1)
             finally:
                 job.step("notify", int)
 
         handle = order.start()
         with jobs.worker():
-            for options in [], ["--failed-steps"]:
-                with pytest.raises(JobFailedError, match="is final"):
-                    handle.result(30)
-                run("retry", "failed steps", handle.id, *options)
-            assert handle.result(30) == 0
+            with pytest.raises(JobFailedError, match="is final"):
+                handle.result(30)
+            assert "--failed-steps" in run("retry", "failed steps", handle.id, code=8).stderr
+            run("retry", "failed steps", handle.id, "--failed-steps")
+            assert handle.result(30) == 1
         handle.delete()
 
 

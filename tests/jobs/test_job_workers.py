@@ -1,13 +1,16 @@
 """Job workers on a cluster of one replica: stopping, cancellation, Django and tracing."""
 
 import asyncio
+import contextlib
 import enum
+import inspect
 import json
 import subprocess
 import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
 
 import pytest
 from support.waiting import until
@@ -70,16 +73,12 @@ def test_threads_of_a_step_are_interrupted_when_the_grace_period_ends(jobs, wher
         except BaseException as error:
             seen.append(type(error))
 
-    def in_pool():
-        pending = [pool.submit(work), pool.submit(seen.append, "queued")]
-        return [it.result() for it in pending]
-
     async def awaiting(job):
         await job.step("a", asyncio.to_thread, work)
 
     tasks = {
         "step": lambda job: job.step("a", work),
-        "pool": lambda job: job.step("a", in_pool),
+        "pool": lambda job: pool.submit(job.step, "a", work).result(),
         "to_thread": awaiting,
         "branch": lambda job: job.timeout("a", 600, work),
     }
@@ -93,25 +92,42 @@ def test_threads_of_a_step_are_interrupted_when_the_grace_period_ends(jobs, wher
     handle.cancel()
 
 
-def test_pool_starts_no_extra_thread_after_a_worker_has_abandoned_one(jobs):
-    def block():
-        threads.append(threading.current_thread())
-        is_free.wait()
+def test_worker_changes_nothing_in_the_standard_library(jobs):
+    def members():
+        classes = ThreadPoolExecutor, threading.Semaphore, asyncio.Semaphore, threading.Thread
+        found = [it for cls in classes for it in vars(cls).values() if inspect.isfunction(it)]
+        return {it.__code__.co_filename for it in found if "concoord" in it.__code__.co_filename}
 
-    threads = []
-    is_free = threading.Event()
-    handle = jobs.task(lambda job: job.step("a", lambda: pool.submit(block).result())).start()
-    with ThreadPoolExecutor(1, "shared") as pool:
-        try:
-            with jobs.worker(grace=0):
-                until(lambda: threads)
-            later = pool.submit(threading.current_thread)
-        finally:
-            is_free.set()
-        assert later.result(30) is threads[0]
-        assert [it for it in threading.enumerate() if it.name.startswith("shared")] == threads
-    assert not threads[0].is_alive()
-    handle.cancel()
+    handle = jobs.task(lambda job: job.step("look", members)).start()
+    with jobs.worker():
+        assert handle.result(30) == set()
+
+
+def test_inner_step_pauses_on_the_worker(jobs):
+    outer = Mock(side_effect=lambda job: job.step("inner", card))
+    card = Mock(side_effect=[OSError(), "paid"])
+    handle = jobs.task(backoff=0.2)(lambda job: job.step("outer", outer, job)).start()
+    with jobs.worker():
+        assert (handle.result(30), outer.call_count) == ("paid", 1)
+    (attempt,) = jobs.show(handle.id)["attempts"]
+    assert attempt["ended"] - attempt["started"] >= 0.09
+
+
+def test_task_that_waits_for_its_interrupted_thread_does_not_keep_its_slot(jobs):
+    def task(job):
+        def pay():
+            with contextlib.suppress(JobInterrupted):
+                job.step("card", card)
+                is_paid.set()
+
+        is_paid = threading.Event()
+        threading.Thread(target=pay).start()
+        until(is_paid.is_set)
+
+    card = Mock(side_effect=[OSError(), "paid"])
+    handle = jobs.task(backoff=0.01)(task).start()
+    with jobs.worker(concurrency=1):
+        assert handle.result(30) is None
 
 
 def test_time_limit_ends_the_wait_for_the_step_of_a_losing_branch(jobs):
@@ -154,23 +170,13 @@ from concurrent.futures import ThreadPoolExecutor
 from concoord.proxy.jobs import Jobs
 
 jobs = Jobs(sys.argv[1], name=sys.argv[2])
-shared, own = ThreadPoolExecutor(1), ThreadPoolExecutor(1)
-shared.submit(int).result()
+own = ThreadPoolExecutor(1)
 is_blocked = threading.Event()
 
 def block():
     print("blocked", flush=True)
     is_blocked.set()
     threading.Event().wait()
-
-@jobs.task
-def new_pool(job):
-    with ThreadPoolExecutor() as pool:
-        job.step("a", lambda: pool.submit(block).result())
-
-@jobs.task
-def shared_pool(job):
-    job.step("a", lambda: shared.submit(block).result())
 
 @jobs.task
 async def to_thread(job):
@@ -180,10 +186,6 @@ async def to_thread(job):
 async def abandons(job):
     await job.race("a", slow=asyncio.to_thread(block), late=asyncio.to_thread(is_blocked.wait))
 
-@jobs.task
-def abandons_pool(job):
-    job.race("a", slow=lambda: shared.submit(block).result(), late=is_blocked.wait)
-
 atexit.register(print, "at exit")
 jobs.run_forever(grace=0)
 own.submit(lambda: threading.Event().wait(0.2) or print("own work"))
@@ -191,10 +193,8 @@ sys.exit(3)
 """
 
 
-@pytest.mark.parametrize(
-    "task", ["new_pool", "shared_pool", "to_thread", "abandons", "abandons_pool"]
-)
-def test_blocked_thread_of_a_pool_does_not_keep_the_process_alive(cluster, jobs, task):
+@pytest.mark.parametrize("task", ["to_thread", "abandons"])
+def test_blocked_thread_of_asyncio_does_not_keep_the_process_alive(cluster, jobs, task):
     handle = jobs.start(task)
     state = "done" if task.startswith("abandons") else "ready"
     command = [sys.executable, "-c", BLOCKED, cluster.address, handle.queue]
@@ -227,7 +227,7 @@ def test_job_timeout_continues_on_another_worker(jobs, is_async):
         await job.step_with(backoff=0.01)("card", lambda: calls.append(0) or 1 / (len(calls) - 1))
         return await job.timeout("approve", 600, approve, job)
 
-    handle = jobs.task(max_attempts=1, strict_steps=True)(awaiting if is_async else plain).start()
+    handle = jobs.task(max_attempts=1)(awaiting if is_async else plain).start()
     with jobs.worker():
         until(lambda: handle.status() == "waiting")
     handle.signal("approval", "carol")

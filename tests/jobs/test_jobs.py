@@ -145,7 +145,7 @@ def test_dead_job_keeps_its_errors_and_can_be_retried(cluster, jobs):
     @jobs.task(max_attempts=2, backoff=0.01)
     def flaky(job):
         job.step("once", calls.append, job.attempt)
-        job.step("call", lambda: keys.append(job.step_key) or 1 / (job.attempt // 3))
+        job.step("call", lambda: keys.append(job.step_key) or 1 / (len(keys) == 3))
         return job.attempt
 
     handle = flaky.start()
@@ -156,7 +156,7 @@ def test_dead_job_keeps_its_errors_and_can_be_retried(cluster, jobs):
         (dead,) = jobs.find("dead")["jobs"]
         assert "in flaky" in jobs.show(dead["id"])["attempts"][1]["traceback"]
         assert handle.retry()
-        assert handle.result(30) == 3
+        assert handle.result(30) == 2
         assert [it["error"] for it in jobs.find("done")["jobs"]] == [None]
         assert (calls, len(keys), len(set(keys))) == ([1], 3, 1)
         # A new job with the same id has other keys.

@@ -1,17 +1,16 @@
 """Runs random tasks under random faults. Each job must keep to one branch of its code.
 
 Each call of a step's function has a different outcome. When such a call begins, all outcomes that
-the task has seen so far become *binding*: each later run must see the same outcomes. Also, no step
-whose result is stored may run again.
-
-In a *harmless* task, concurrent steps ignore each other's failures. So no failure may become final,
-and the job must finish.
+the task has seen so far become *binding*: each later run must see the same outcomes, even after
+`retry`. The task must see only the failures of last tries. No step may run again once its result is
+stored, or once the task has seen its failure, until somebody calls `retry`.
 
 The tests whose names end in `is_found` plant a bug, and check that the random tasks detect it.
 """
 
 import asyncio
 import contextlib
+import contextvars
 import inspect
 import itertools
 import os
@@ -24,9 +23,10 @@ from support.local_tasks import raise_all
 
 from concoord import Caller
 from concoord._client.blocking import finish
-from concoord._jobs import attempt_end, branches, lease, ledger, races, run, scheduler, trial_replay
+from concoord._jobs import branches, lease, ledger, races, retries, run, scheduler
 from concoord._jobs.lease import JobLease, Phase
-from concoord.exception import CallTimeoutError, FatalJobError, JobFailedError
+from concoord.exception import CallTimeoutError, FatalJobError, JobFailedError, RefusedError
+from concoord.object._jobsteps import Steps
 from concoord.proxy.jobs import Jobs
 from concoord.testing import LocalJobs
 
@@ -36,9 +36,9 @@ RISKS = "step", "step", "retries", "job.race", "job.timeout"
 LEAVES = "step", "step", "retries", "sleep", "signal", "any"
 """The kinds of statements that contain no further statements."""
 CREWS = "own steps", "shared list", "late tasks", "early raise"
-"""The ways in which a harmless task runs three chains of steps at once."""
-DOUBTS = "plan", "tally", "inner flag"
-"""The statements whose refund looks like unrelated work. Only a strict queue handles these."""
+"""The ways in which a task runs three chains of steps at once."""
+TRIES = 3
+"""The `max_attempts` of the task."""
 CAUGHT = ConnectionError, TimeoutError, asyncio.TimeoutError, JobFailedError
 
 
@@ -54,7 +54,7 @@ def program(rng, kinds, depth):
 
 
 def crew(rng):
-    """Return a harmless statement: its kind, three chains of leaves, and how many run at once."""
+    """Return a statement with its kind, three chains of leaves, and how many run at once."""
     chains = [rng.choices(["step", "step", "retries", "sleep"], k=2) for _ in range(3)]
     return rng.choice(CREWS), chains, rng.randint(2, 3)
 
@@ -83,19 +83,21 @@ class Loop(asyncio.SelectorEventLoop):
 class World:
     """One random task with its queue. `faults` collects each violation that the task observes."""
 
-    def __init__(self, seed, is_async, is_harmless, *, is_strict_queue=True, doubts=DOUBTS):
+    def __init__(self, seed, is_async):
         self.rng, self.is_async, self.numbers = random.Random(seed), is_async, itertools.count(2)
         kinds = ["if", "if", "loop", "repeat", "finally", "nest", "children"]
         kinds += ["undo", "undo", "uncaught", "catch", "job.race", "job.timeout", "flag", "lock"]
-        kinds += doubts
+        kinds += ["plan", "tally", "inner flag"]
         kinds += ["gather", "race", "race", "timeout", "timeout"] * is_async
         self.program = program(self.rng, kinds, 2)
-        self.is_harmless = is_harmless
-        if is_harmless:
-            self.program = [crew(self.rng) for _ in "ab"]
+        self.program.insert(0 if seed % 4 == 0 else len(self.program), crew(self.rng))
         self.binding, self.faults, self.signals, self.stored = {}, [], [], set()
-        self.jobs = Jobs("127.0.0.1:1", strict_steps=is_strict_queue)
-        task = self.jobs.task(name="main", max_attempts=10**6, backoff=0, strict_steps=True)
+        self.failed = set()
+        """The steps whose failures the task has seen."""
+        self.first_token = self.last_token = 0
+        self.tokens = contextvars.ContextVar("token")
+        self.jobs = Jobs("127.0.0.1:1")
+        task = self.jobs.task(name="main", max_attempts=TRIES, backoff=seed % 3)
         task(self.main if is_async else lambda job: finish(self.main(job)))
         self.jobs.task(self.child if not is_async else self.async_child, name="child")
         self.local = LocalJobs(self.jobs)
@@ -109,6 +111,8 @@ class World:
         return self.child(job)
 
     async def main(self, job):
+        self.last_token = job.token
+        self.tokens.set(job.token)
         try:
             await self.block(job, self.program, "", {})
         except ConnectionError:
@@ -116,10 +120,10 @@ class World:
         except Exception as error:
             self.faults.append(repr(error))
 
-    def effect(self, name, seen):
+    def effect(self, job, name, seen, tries=TRIES, turn=""):
         def outcome():
-            if self.rng.random() < 0.4:
-                raise ConnectionError(next(self.numbers))
+            if self.rng.random() < 0.6:
+                raise ConnectionError((next(self.numbers), name + turn, job.attempt >= tries))
             return next(self.numbers)
 
         async def later():
@@ -127,6 +131,11 @@ class World:
             return outcome()
 
         self.binding.update(seen)
+        if name + turn in self.failed:
+            self.faults.append(f"{name} runs after the task has seen its failure")
+        for race in seen.get("races", ()):
+            if race in self.binding:
+                self.faults.append(f"{name} runs after the task has reacted to the race {race}")
         if branches.full_name(name) in self.stored:
             self.faults.append(f"{name} runs again")
         return later() if self.is_async else outcome()
@@ -143,6 +152,12 @@ class World:
             self.see(key, seen, (True, repr(await awaitable)))
         except CAUGHT as error:
             self.see(key, seen, (False, repr(error)))
+            if isinstance(error, ConnectionError) and error.args:
+                _, name, is_last = error.args[0]
+                if self.tokens.get() >= self.first_token:
+                    self.failed.add(name)
+                if not is_last:
+                    self.faults.append(f"the task sees an early try of {name}")
             raise
 
     def see(self, key, seen, outcome):
@@ -150,14 +165,14 @@ class World:
         if self.binding.get(key, outcome) != outcome:
             self.faults.append(f"{key} was {self.binding[key]}, and is {outcome}")
 
-    async def leaf(self, job, kind, name, seen, block=()):
+    async def leaf(self, job, kind, name, seen, block=(), turn=""):
         if kind == "step":
-            return await done(job.step(name, self.effect, name, dict(seen)))
+            return await done(job.step(name, self.effect, job, name, dict(seen), TRIES, turn))
         if kind == "retries":
             step = job.step_with(attempts=2, backoff=len(name) % 2 * 5)
-            return await done(step(name, self.effect, name, dict(seen)))
+            return await done(step(name, self.effect, job, name, dict(seen), 2))
         if kind == "job.race":
-            racers = {it: self.branch(job, block, f"{name} {it}", seen) for it in "ab"}
+            racers = {it: self.branch(job, block, name, seen, it) for it in "ab"}
             return await done(job.race(name, **racers))
         if kind == "job.timeout":
             # Threads use the real clock, so give them a long time-out. Only the queue's simulated
@@ -171,9 +186,10 @@ class World:
             return await done(job.wait_for(name, 15))
         return await done(job.wait_for_any(f"{name} any", [name, f"{name} too"], 15))
 
-    def branch(self, job, block, name, seen):
+    def branch(self, job, block, race, seen, key=""):
         async def follow():
-            view = dict(seen)
+            name = f"{race} {key}"
+            view = seen | {"races": (*seen.get("races", ()), race)}
             await self.block(job, block, f"{name} inside", view)
             if self.is_async:
                 await asyncio.sleep(0.01)
@@ -195,7 +211,8 @@ class World:
                     await self.block(job, blocks[0], name + turn, seen)
             case "repeat":
                 for turn in "abc":
-                    if await self.observe(name + turn, seen, self.leaf(job, "step", name, seen)):
+                    step = self.leaf(job, "step", name, seen, turn=turn)
+                    if await self.observe(name + turn, seen, step):
                         break
                     await self.block(job, blocks[0][1:], name + turn, seen)
             case "finally":
@@ -266,7 +283,10 @@ class World:
             if self.is_async:
                 tasks.append(task := asyncio.create_task(limited(function)))
                 return lambda: task
-            future = pool.submit(lambda: finish(function()))
+            is_inside = branches.current.get() or run.current.get().is_in_step
+            context = contextvars.copy_context() if is_inside else contextvars.Context()
+            context.run(self.tokens.set, self.tokens.get())
+            future = pool.submit(context.run, lambda: finish(function()))
             return lambda: done(future.result())
 
         tasks = []
@@ -349,7 +369,8 @@ class World:
         async def chain(at):
             try:
                 for turn, leaf in enumerate(chains[at]):
-                    await self.leaf(job, leaf, f"{name} {at} {turn}", {})
+                    each = f"{name} {at} {turn}"
+                    await self.risk(each, {}, self.leaf(job, leaf, each, {}))
                     if self.is_async:
                         await asyncio.sleep(0.05 * at)
             except ConnectionError as error:
@@ -376,7 +397,7 @@ class World:
     async def nest(self, job, name, seen):
         inner = f"{name} inner"
         step = job.step_with(attempts=2, backoff=len(name) % 2 * 5) if len(name) % 3 else job.step
-        return await done(step(name, job.step, inner, self.effect, inner, dict(seen)))
+        return await done(step(name, job.step, inner, self.effect, job, inner, dict(seen)))
 
     async def children(self, job, name):
         handles = [self.jobs.start("child", id=name + it, delay=len(it)) for it in ("", "+")]
@@ -406,7 +427,7 @@ class World:
             case 2:
                 held.enter(Phase.STOPPING)
             case 3:
-                _ = self.handle.cancel() and self.handle.retry()
+                _ = self.handle.cancel() and self.retry()
             case 4 | 5:
                 self.let_time_pass()
 
@@ -417,10 +438,15 @@ class World:
         with self.local._client.lock:
             self.local.objects.advance(8)
 
-    def check_death(self):
-        error = self.jobs.show(self.handle.id)["error"]
-        if self.is_harmless or "is final" not in error:
-            self.faults.append(error)
+    def retry(self):
+        """Retry the job, and return whether the queue has allowed that."""
+        try:
+            self.handle.retry()
+        except RefusedError:
+            return False
+        # The interrupted run may still see a failure that the queue has just forgotten.
+        self.failed, self.first_token = set(), self.last_token + 1
+        return True
 
     def run(self, patch):
         async def disturbed(held, *args):
@@ -443,13 +469,8 @@ class World:
         patch.setattr(JobLease, "_call", disturbed)
         patch.setattr(self.local._client, "call", lossy)
         patch.setattr(lease, "RETRY_SECONDS", 0)
-        for module in () if self.is_async else (run, races, trial_replay):
+        for module in () if self.is_async else (run, races):
             patch.setattr(module, "CHECK_SECONDS", 0.002)
-        if self.is_harmless:
-            patch.setattr(trial_replay, "PATIENCE_SECONDS", 30)
-        elif not self.is_async:
-            patch.setattr(trial_replay, "PATIENCE_SECONDS", 0.05)
-            patch.setattr(trial_replay, "LEAD_SECONDS_MAX", 0.05)
         deaths = 0
         with self.local, contextlib.closing(Loop()) as loop:
             self.handle = self.jobs.start("main")
@@ -463,18 +484,21 @@ class World:
                 send("hand_back", "local")
                 if self.handle.status() == "dead":
                     deaths += 1
-                    self.check_death()
-                    self.handle.retry()
-                if self.faults or deaths == 3 or self.handle.status() == "done":
+                    error = self.jobs.show(self.handle.id)["error"]
+                    if not error.startswith(("ConnectionError", "the worker has died")):
+                        self.faults.append(error)
+                    if deaths == 5 or not self.retry():
+                        return self.faults
+                if self.faults or self.handle.status() == "done":
                     return self.faults
                 self.let_time_pass()
         return ["the job never ends"]
 
 
-def first_fault(seeds, is_async, is_harmless=False, **options):
+def first_fault(seeds, is_async):
     for seed in seeds:
         with pytest.MonkeyPatch.context() as patch:
-            if faults := World(seed, is_async, is_harmless, **options).run(patch):
+            if faults := World(seed, is_async).run(patch):
                 return f"seed {seed}: {faults[0]}"
     return None
 
@@ -495,14 +519,13 @@ def quiet(caplog):
 @pytest.mark.heavy
 @pytest.mark.parametrize("is_async", [False, True], ids=["threads", "asyncio"])
 @pytest.mark.parametrize("seeds", [range(12), *LONG_PARTS], ids=lambda it: f"{it[0]}..{it[-1]}")
-@pytest.mark.parametrize("is_harmless", [False, True], ids=["any", "harmless"])
-def test_job_keeps_to_one_branch_of_its_code(seeds, is_async, is_harmless):
-    assert first_fault(seeds, is_async, is_harmless) is None
+def test_job_keeps_to_one_branch_of_its_code(seeds, is_async):
+    assert first_fault(seeds, is_async) is None
 
 
 @pytest.mark.parametrize("is_pooled", [False, True])
 def test_thread_of_a_running_step_completes_inner_steps_while_the_worker_stops(is_pooled):
-    jobs, done = Jobs("127.0.0.1:1", strict_steps=True), []
+    jobs, done = Jobs("127.0.0.1:1"), []
 
     def inner(job):
         job.step("inner", done.append, "inner")
@@ -523,39 +546,14 @@ def test_thread_of_a_running_step_completes_inner_steps_while_the_worker_stops(i
     assert done == ["inner"]
 
 
-def test_wait_in_the_pool_of_a_step_does_not_repeat_that_step():
-    jobs, charges = Jobs("127.0.0.1:1", strict_steps=True), []
-
-    def charge(job):
-        charges.append(None)
-        with ThreadPoolExecutor(1) as pool:
-            pool.submit(job.sleep, "nap", 60).result()
-
-    jobs.task(lambda job: job.step("charge", charge, job), name="main")
-    with LocalJobs(jobs) as local:
-        handle = jobs.start("main")
-        local.run()
-        local.objects.advance(100)
-        local.run()
-        assert "waits inside the step" in jobs.show(handle.id)["error"]
-    assert len(charges) == 1
-
-
-@pytest.mark.long
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("is_async", [False, True], ids=["threads", "asyncio"])
-def test_strict_task_of_a_plain_queue_keeps_to_one_branch_if_its_refunds_are_evident(is_async):
-    assert first_fault(range(SEEDS), is_async, is_strict_queue=False, doubts=()) is None
-
-
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["step", "failure", "cancellation"])
 def test_outcome_that_is_not_replayed_is_found(monkeypatch, kind):
-    def without(self, task, stored, strictness):
+    def without(self, task, stored, cut_off):
         # Keep the records of given-up waits. Without these, a job could hit the same deadline
         # forever.
         kept = [it for it in stored if it.kind != kind or it.is_given_up]
-        init(self, task, [it._replace(is_optional=True) for it in kept], strictness)
+        init(self, task, [it._replace(is_optional=True) for it in kept], cut_off)
 
     init = ledger.Ledger.__init__
     monkeypatch.setattr(ledger.Ledger, "__init__", without)
@@ -565,46 +563,27 @@ def test_outcome_that_is_not_replayed_is_found(monkeypatch, kind):
 @pytest.mark.long
 @pytest.mark.parametrize("is_async", [False, True])
 def test_compensated_failure_that_is_retried_is_found(monkeypatch, is_async):
-    monkeypatch.setattr(attempt_end, "_reactions", lambda *_: {})
+    monkeypatch.setattr(Steps, "is_followed", lambda *_: False)
     assert " was (False, " in first_fault(range(200), is_async)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_async", [False, True])
-@pytest.mark.parametrize("doubt", DOUBTS)
-def test_refund_that_is_taken_for_other_work_is_found(is_async, doubt):
-    assert " was (False, " in first_fault(
-        range(200), is_async, is_strict_queue=False, doubts=[doubt]
-    )
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("is_async", [False, True])
-def test_trial_replay_that_holds_no_step_is_found(monkeypatch, is_async):
-    def blind(*args):
-        found = question(*args)
-        return found and found._replace(held=set())
-
-    question = attempt_end.question
-    monkeypatch.setattr(attempt_end, "question", blind)
-    assert " was (False, " in first_fault(range(200), is_async)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("is_async", [False, True])
-def test_harmless_job_that_dies_is_found(monkeypatch, is_async):
-    monkeypatch.setattr(attempt_end, "question", lambda *_: None)
-    assert "is final" in first_fault(range(200), is_async, is_harmless=True)
+def test_failure_of_an_early_try_that_reaches_the_task_is_found(monkeypatch, is_async):
+    monkeypatch.setattr(retries, "prepare_next", lambda *_: False)
+    assert "early try" in first_fault(range(200), is_async)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_async", [False, True])
 def test_race_that_is_not_stored_is_found(monkeypatch, is_async):
-    def forgetful(self, of):
-        return None if of.role is ledger.Role.DURABLE and of.kind == "step" else find(self, of)
+    def forgetful(self, step, *args):
+        if step.is_race:
+            step.outcome = None
+        return perform(self, step, *args)
 
-    find = ledger.Ledger._find
-    monkeypatch.setattr(ledger.Ledger, "_find", forgetful)
+    perform = run.Run.perform
+    monkeypatch.setattr(run.Run, "perform", forgetful)
     assert first_fault(range(200), is_async)
 
 

@@ -4,6 +4,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
@@ -44,7 +45,7 @@ def test_time_out_is_stored_although_a_later_run_would_be_in_time(jobs, either):
             await done(job.sleep("nap"))
             return str(error)
 
-    handle = deploy(jobs, either(task), strict_steps=True).start()
+    handle = deploy(jobs, either(task)).start()
     assert (handle.result(), effects) == ("'booking' has not ended within 0.1 s", ["cancel"])
 
 
@@ -58,7 +59,7 @@ def test_time_goes_on_while_the_job_waits_without_a_worker(jobs, local, either, 
         with contextlib.suppress(TimeoutError):
             return await done(job.timeout("approve", "48h", either(approve), job))
 
-    handle = deploy(jobs, either(task), strict_steps=True).start()
+    handle = deploy(jobs, either(task)).start()
     local.advance(days=1)
     local.advance(hours=23)
     assert handle.status() == "waiting"
@@ -68,7 +69,7 @@ def test_time_goes_on_while_the_job_waits_without_a_worker(jobs, local, either, 
     assert handle.result() == ("carol" if is_in_time else None)
 
 
-def test_attempt_after_a_time_out_has_the_whole_time_again(jobs, local, either):
+def test_retry_after_a_time_out_has_the_whole_time_again(jobs, local, either):
     check = Mock(return_value=None)
 
     async def approve(job):
@@ -78,8 +79,9 @@ def test_attempt_after_a_time_out_has_the_whole_time_again(jobs, local, either):
     async def task(job):
         return await done(job.timeout("approve", 60, either(approve), job))
 
-    handle = deploy(jobs, either(task), strict_steps=True).start()
+    handle = deploy(jobs, either(task)).start()
     local.advance(61)
+    assert handle.retry()
     local.advance(59)
     handle.signal("approval", "carol")
     assert (handle.result(), check.call_count) == (("carol", 2), 1)
@@ -109,7 +111,7 @@ def test_winner_is_stored_and_the_loser_begins_no_further_step(jobs, either):
         await done(job.sleep("nap"))
         return won
 
-    handle = deploy(jobs, either(task), strict_steps=True).start()
+    handle = deploy(jobs, either(task)).start()
     assert (handle.result(), calls) == (("b", 7), ["slow", "fast"])
     kinds = {it["name"]: it["kind"] for it in jobs.show(handle.id)["steps"]}
     assert kinds == {"r/b/get": "step", "r": "step", "r/a/get": "cancellation", "nap": "sleep"}
@@ -159,16 +161,16 @@ def test_job_goes_on_only_after_the_running_step_of_a_loser(jobs, either, linger
     effects = []
 
     async def task(job):
-        if job.attempt == 1:
-            with contextlib.suppress(*[TimeoutError][then == "raise" :]):
-                await done(linger.lose(job, lambda: linger.step(job, effects)))
+        with contextlib.suppress(*[TimeoutError][then == "raise" :]):
+            await done(linger.lose(job, lambda: linger.step(job, effects)))
         if then == "sleep":
             await done(job.sleep("nap"))
         if then != "return":
             await done(job.step("cancel", effects.append, "cancel"))
 
-    deploy(jobs, either(task), strict_steps=True).start().result()
-    assert effects == ["book", "cancel"][: 1 if then == "return" else 2]
+    with contextlib.suppress(*[JobFailedError][then != "raise" :]):
+        deploy(jobs, either(task)).start().result()
+    assert effects == ["book", "cancel"][: 1 if then in ("return", "raise") else 2]
 
 
 def test_steps_that_a_loser_has_submitted_to_a_pool_count_as_steps_of_the_loser(jobs, linger):
@@ -176,16 +178,53 @@ def test_steps_that_a_loser_has_submitted_to_a_pool_count_as_steps_of_the_loser(
 
     def book(job):
         with ThreadPoolExecutor(1) as pool:
-            pool.submit(linger.step, job, effects)
-            pool.submit(job.step, "mail", effects.append, "mail")
+            pool.submit(contextvars.copy_context().run, linger.step, job, effects)
+            pool.submit(contextvars.copy_context().run, job.step, "mail", effects.append, "mail")
 
     def task(job):
         with contextlib.suppress(TimeoutError):
             linger.lose(job, lambda: book(job))
         job.step("cancel", effects.append, "cancel")
 
-    deploy(jobs, task, strict_steps=True).start().result()
+    deploy(jobs, task).start().result()
     assert effects == ["book", "cancel"]
+
+
+def test_step_is_refused_if_its_thread_may_belong_to_a_branch(jobs):
+    def book(job):
+        with ThreadPoolExecutor(1) as pool:
+            return pool.submit(job.step, "book", effects.append, "book").result()
+
+    effects = []
+    with pytest.raises(JobFailedError, match=r"asks for 'book' .*copy_context"):
+        deploy(jobs, lambda job: job.timeout("booking", 60, book, job)).start().result()
+    assert not effects
+
+
+def test_steps_of_a_pool_may_follow_a_race(jobs):
+    def task(job):
+        job.race("r", quick=int, slow=lambda: job.wait_for("never"))
+        with ThreadPoolExecutor(1) as pool:
+            return pool.submit(job.step, "after", int).result()
+
+    assert deploy(jobs, task).start().result() == 0
+
+
+@pytest.mark.parametrize("backoff", [0, 1])
+def test_time_out_tries_its_function_again(jobs, local, either, backoff):
+    login, fetch = Mock(return_value=None), flaky(OSError(), OSError())
+
+    async def get(job):
+        await done(job.step("login", login))
+        return fetch()
+
+    async def task(job):
+        return await done(job.timeout("get", 60, either(get), job))
+
+    handle = deploy(jobs, either(task), backoff=backoff).start()
+    for _ in range(2):
+        local.advance(2)
+    assert (handle.result(), login.call_count) == ("paid", 1)
 
 
 @pytest.mark.parametrize("first", ["yes", "no"])
@@ -195,7 +234,7 @@ def test_first_signal_wins_and_the_other_one_can_still_be_awaited(jobs, local, e
         return await done(job.race("answer", **waits)), await done(job.wait_for(second))
 
     second = "no" if first == "yes" else "yes"
-    handle = deploy(jobs, either(task), strict_steps=True).start()
+    handle = deploy(jobs, either(task)).start()
     local.run()
     assert handle.signal(first, 1)
     assert handle.signal(second, 2)
@@ -209,8 +248,10 @@ def test_race_raises_the_exception_of_its_winner(jobs, either):
         pay = lambda: job.step("card", card)  # noqa: E731
         return await done(job.race("r", pay=pay, stop=lambda: job.wait_for("stop"))), job.attempt
 
-    handle = deploy(jobs, either(task), strict_steps=True).start()
-    assert handle.result() == (("pay", "paid"), 2)
+    handle = deploy(jobs, either(task), max_attempts=1).start()
+    with pytest.raises(JobFailedError, match=r"OSError$"):
+        handle.result()
+    assert (handle.retry(), handle.result()) == (True, (("pay", "paid"), 2))
     assert all(it["ended"] for it in jobs.show(handle.id)["steps"])
 
 
@@ -231,7 +272,7 @@ def test_time_out_inside_a_step_uses_the_clock_of_the_worker(jobs, either):
         await done(job.step("outer", job.timeout, "limit", 0.01, hang, job))
 
     with pytest.raises(JobFailedError, match="TimeoutError: 'limit' has not ended"):
-        deploy(jobs, either(task), strict_steps=True).start().result()
+        deploy(jobs, either(task)).start().result()
 
 
 def test_coroutines_can_be_branches(jobs):
@@ -241,7 +282,7 @@ def test_coroutines_can_be_branches(jobs):
         await job.sleep("nap")
         return *won, last
 
-    assert deploy(jobs, task, strict_steps=True).start().result() == ("b", 0, "")
+    assert deploy(jobs, task).start().result() == ("b", 0, "")
 
 
 @pytest.mark.parametrize(

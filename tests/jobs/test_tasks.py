@@ -20,6 +20,7 @@ from concoord.exception import (
     JobCancelledError,
     JobFailedError,
     NoSuchJobError,
+    RefusedError,
 )
 from concoord.object._jobterms import Step
 from concoord.proxy.jobs import Jobs
@@ -31,52 +32,39 @@ def test_caught_failure_stays_although_the_other_way_fails(jobs):
 
     def pay(job):
         try:
-            return job.step("card", card)
+            return job.step_with(attempts=1)("card", card)
         except ConnectionError:
             return job.step("debit", debit)
 
     handle = deploy(jobs, pay).start()
     assert (handle.result(), card.call_count, debit.call_count) == ("paid", 1, 2)
     shown = [(it["kind"], it["result"]) for it in jobs.show(handle.id)["steps"]]
-    assert shown == [("failure", "ConnectionError: card"), ("step", "'paid'")]
+    assert shown == [
+        ("failure", "ConnectionError: card"),
+        ("retry", "ConnectionError: debit"),
+        ("step", "'paid'"),
+    ]
 
 
-@pytest.mark.parametrize("is_nested", [False, True])
-def test_failure_that_ends_the_attempt_after_all_is_retried(jobs, is_nested):
-    card, notify = flaky(OSError(), OSError()), Mock(return_value=None)
-
-    def pay(job):
-        try:
-            return (
-                job.step("outer", job.step, "card", card) if is_nested else job.step("card", card)
-            )
-        except OSError as error:
-            job.step("notify", notify)
-            raise RuntimeError from error
-
-    assert (deploy(jobs, pay).start().result(), notify.call_count) == ("paid", 1)
-
-
-def test_loop_around_one_name_has_all_its_tries_in_each_attempt(jobs):
+def test_loop_around_one_name_has_all_its_tries_in_each_turn(jobs):
     card = flaky(*(OSError() for _ in range(5)))
 
     def pay(job):
-        for _ in range(2):
-            with contextlib.suppress(OSError):
-                return job.step("card", card)
+        with contextlib.suppress(OSError):
+            return job.step("card", card)
         return job.step("card", card), job.attempt
 
-    assert deploy(jobs, pay).start().result() == ("paid", 2)
+    assert deploy(jobs, pay).start().result() == ("paid", 1)
 
 
-def test_steps_that_fail_together_are_retried_together(jobs, local):
+def test_steps_that_fail_together_use_no_attempt_of_the_job(jobs):
     async def task(job):
         failing = [job.step(it, cards[it]) for it in cards]
         await asyncio.gather(job.step("slow", asyncio.sleep, 0.01), *failing)
         return job.attempt
 
     cards = {name: flaky(OSError()) for name in "abc"}
-    assert deploy(jobs, task).start().result() == 2
+    assert deploy(jobs, task).start().result() == 1
 
 
 def test_branch_that_has_lost_a_race_stays_cancelled(jobs, local, monkeypatch):
@@ -101,7 +89,7 @@ def test_branch_that_has_lost_a_race_stays_cancelled(jobs, local, monkeypatch):
 def test_hook_cannot_hide_a_failure(jobs):
     jobs.around(lambda job: contextlib.suppress(OSError))
     card = flaky(OSError())
-    assert deploy(jobs, lambda job: job.step("card", card)).start().result() == "paid"
+    assert deploy(jobs, lambda job: card()).start().result() == "paid"
 
 
 def test_job_that_fits_no_worker_dies_in_the_end(jobs, local):
@@ -173,20 +161,17 @@ def charging(keys, name, **options):
     return task
 
 
-@pytest.mark.parametrize("is_strict", [False, True])
-def test_renamed_step_warns_or_stops_the_job(jobs, local, is_strict):
+def test_renamed_step_stops_the_job(jobs, local):
     keys = []
     handle = deploy(jobs, charging(keys, "charge")).start()
     local.run()
     handle.signal("go")
-    deploy(jobs, charging(keys, "card"), strict_steps=is_strict, max_attempts=1)
+    deploy(jobs, charging(keys, "card"), max_attempts=1)
     local.run()
-    assert "former_name='charge'" in str(
-        jobs.show(handle.id)["waits_for" if is_strict else "warnings"]
-    )
-    deploy(jobs, charging(keys, "card", former_name="charge"), strict_steps=True)
+    assert "former_name='charge'" in jobs.show(handle.id)["waits_for"]
+    deploy(jobs, charging(keys, "card", former_name="charge"))
     local.advance(1)
-    assert (handle.status(), len(keys)) == ("done", 1 if is_strict else 2)
+    assert (handle.status(), len(keys)) == ("done", 1)
 
 
 def test_renamed_step_keeps_its_key_and_survives_a_rollback(jobs, local):
@@ -199,7 +184,7 @@ def test_renamed_step_keeps_its_key_and_survives_a_rollback(jobs, local):
     deploy(jobs, charging(keys, "card", former_name="charge"))
     handle.retry()
     local.run()
-    deploy(jobs, charging(keys, "charge"), strict_steps=True)
+    deploy(jobs, charging(keys, "charge"))
     handle.signal("go")
     assert (handle.result(), len(keys), len(set(keys))) == (None, 4, 1)
 
@@ -207,12 +192,6 @@ def test_renamed_step_keeps_its_key_and_survives_a_rollback(jobs, local):
 def test_former_name_is_no_argument_of_a_function_that_takes_any_keyword(jobs):
     task = deploy(jobs, lambda job: job.step("a", lambda **given: given, former_name="Ada"))
     assert task.start().result() == {}
-
-
-def test_sleep_inside_a_step_gets_a_warning(jobs):
-    handle = deploy(jobs, lambda job: job.step("mail", job.sleep, "nap")).start()
-    handle.result()
-    assert "inside the step 'mail'" in jobs.show(handle.id)["warnings"][0]
 
 
 def decorated(function):
@@ -344,18 +323,18 @@ def test_fatal_error_in_a_group_ends_the_job_and_a_retry_runs_the_whole_group(jo
     handle = deploy(jobs, task).start()
     with pytest.raises(JobFailedError, match="FatalJobError: card stolen"):
         handle.result()
-    assert (handle.retry(), handle.result()) == (True, (7, 2))
+    assert (handle.retry(failed_steps=True), handle.result()) == (True, (7, 2))
 
 
-def test_time_out_that_ends_the_attempt_is_retried(jobs):
+def test_time_out_of_asyncio_that_the_task_does_not_catch_is_final(jobs):
     async def task(job):
         seconds, limit = (60, 0.05) if job.attempt == 1 else (0, 60)
-        try:
-            return await asyncio.wait_for(job.step("a", asyncio.sleep, seconds, job.attempt), limit)
-        finally:
-            await job.step("clean up", int)
+        return await asyncio.wait_for(job.step("a", asyncio.sleep, seconds, job.attempt), limit)
 
-    assert deploy(jobs, task).start().result() == 2
+    handle = deploy(jobs, task).start()
+    with pytest.raises(JobFailedError, match="TimeoutError"):
+        handle.result()
+    assert (handle.retry(), handle.result()) == (True, 2)
 
 
 async def napping(job):
@@ -399,24 +378,6 @@ def test_longest_names_fit_into_the_keys():
         assert task.start(id=name, key=name).result() == 0
 
 
-@pytest.mark.parametrize(
-    ("is_strict", "has_bug", "calls"), [(False, False, 2), (True, False, 1), (False, True, 1)]
-)
-def test_failure_that_its_handler_replaces_is_retried(jobs, is_strict, has_bug, calls):
-    card = flaky(OSError())
-
-    def pay(job):
-        try:
-            return job.step("card", card)
-        except OSError:
-            reply = job.step("notify", dict)
-            raise ValueError(has_bug and reply["missing"]) from None
-
-    with contextlib.suppress(JobFailedError):
-        deploy(jobs, pay, strict_steps=is_strict).start().result()
-    assert card.call_count == calls
-
-
 def test_step_that_is_cancelled_just_before_the_next_one_stays_so(jobs):
     charges = []
 
@@ -435,13 +396,13 @@ def test_step_that_is_cancelled_just_before_the_next_one_stays_so(jobs):
     assert charges == ["card", "debit"]
 
 
-def test_strict_job_waits_for_a_worker_that_keeps_its_values(jobs, local, monkeypatch):
+def test_job_waits_for_a_worker_that_keeps_its_values(jobs, local, monkeypatch):
     def define(**fields):
         model = pydantic.create_model("Price", __module__=__name__, **fields)
         monkeypatch.setitem(globals(), "Price", model)
         return model
 
-    task = deploy(jobs, lambda job, price: price.cents, strict_steps=True)
+    task = deploy(jobs, lambda job, price: price.cents)
     handle = task.start(define(amount=(int, 100))(amount=777))
     define(cents=(int, 100))
     local.run()
@@ -462,9 +423,9 @@ def test_retry_keeps_a_failure_that_was_compensated(jobs):
             job.step("refund", int)
             raise FatalJobError("refunded") from error
 
-    handle = deploy(jobs, order).start()
-    for _ in range(2):
-        with pytest.raises(JobFailedError, match="refunded"):
-            handle.result()
+    handle = deploy(jobs, order, max_attempts=1).start()
+    with pytest.raises(JobFailedError, match="refunded"):
+        handle.result()
+    with pytest.raises(RefusedError, match="'ship' is final"):
         handle.retry()
     assert ship.call_count == 1

@@ -88,7 +88,7 @@ def queue_of(session: concoord.Session, step_result: str) -> Jobs:
             reason = str(error)
         return reason, job.wait_for("go")
 
-    @jobs.task(strict_steps=True)
+    @jobs.task
     def choose(job):
         second = job.step_with(attempts=2, backoff=0.01)("retried", tries)
         winner = job.race("race", quick=lambda: step_result, slow=lambda: job.sleep("nap", DAY))

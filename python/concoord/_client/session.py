@@ -247,7 +247,7 @@ class Session:
         name = only_name(index, list(self.find(index, *values, limit=2)))
         return None if name is None else self.get(index.owner, name)
 
-    def jobs(self, name: str = "", *, strict_steps: bool = True) -> Jobs:
+    def jobs(self, name: str = "") -> Jobs:
         """Return a queue of jobs. This method makes no call.
 
         >>> mail = db.jobs("mail")
@@ -259,14 +259,12 @@ class Session:
 
         Args:
             name: The name of the queue.
-            strict_steps: The default of this option for the tasks of the queue. `Jobs.task`
-                describes the option.
 
         Returns:
             A `Jobs` that uses this session.
         """
         queue = hooks.proxy_class("Jobs")
-        return cast("Jobs", queue(name=name, session=self, strict_steps=strict_steps))
+        return cast("Jobs", queue(name=name, session=self))
 
     def objects(
         self,
@@ -690,10 +688,10 @@ class AsyncSession(Session):
         name = only_name(index, [row async for row in self.find(index, *values, limit=2)])
         return None if name is None else self.get(index.owner, name)
 
-    def jobs(self, name: str = "", *, strict_steps: bool = True) -> AsyncJobs:  # type: ignore[override]
+    def jobs(self, name: str = "") -> AsyncJobs:  # type: ignore[override]
         """Return a queue of jobs for asyncio, as `Session.jobs` does for threads."""
         queue = hooks.asyncio_proxy_class("Jobs")
-        return cast("AsyncJobs", queue(name=name, session=self, strict_steps=strict_steps))
+        return cast("AsyncJobs", queue(name=name, session=self))
 
     async def count(  # type: ignore[override]
         self,

@@ -7,13 +7,13 @@ job. A job may need many runs, because a run ends when the task sleeps, waits or
 Each run begins at the first line of the task. The task *asks for a step* by calling `job.step`,
 `job.sleep` or a similar method. If an earlier run has stored the step's *outcome* (a result, a
 failure or a cancellation), the step returns or raises that outcome without calling the step's
-function. This is called a *replay*. A *strict* task is a task with `strict_steps`.
+function. This is called a *replay*.
 
     worker ─▶ execution ─▶ task ─▶ job ─▶ run ─┬─▶ ledger      which steps have ended, and how
-    or local      ▼                 ▼      ▲   ├─▶ scheduler   threads or asyncio
-             attempt_end       races, retries  └─▶ lease       the calls to the queue
+    or local                        ▼      ▲   ├─▶ retries     whether a failed step tries again
+                                    races ─┘   ├─▶ scheduler   threads or asyncio
+                                               └─▶ lease       the calls to the queue
 
-When a task raises, `attempt_end` decides which failed steps run again. That module uses
-`trial_replay`, `permits`, `batches` and `call_stacks`. All patches of the standard library are in
-`patches`.
+A step whose function raises makes further *tries* by itself. Only the failure of its last try
+reaches the task, and that failure is stored and final.
 """

@@ -143,12 +143,17 @@ class BaseHandle(Generic[Changed]):
         >>> handle.cancel(), handle.retry(), handle.status()
         (True, True, 'ready')
 
+        A failed step runs again if no other step has begun since its failure.
+
         Args:
-            failed_steps: Whether to run the steps whose failures are stored again, too. The job may
-                then take another branch than before, for example ship after a refund.
+            failed_steps: Whether to run all failed steps again, whatever has followed them. The job
+                may then take another branch than before, for example ship after a refund.
 
         Returns:
             False if the job is neither dead nor cancelled, and otherwise True.
+
+        Raises:
+            RefusedError: The job has died of a failure that only `failed_steps=True` repeats.
         """
         return self._call("retry_failed_steps" if failed_steps else "retry")
 

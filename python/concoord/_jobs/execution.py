@@ -8,26 +8,22 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import inspect
+import math
 from typing import TYPE_CHECKING, Any
 
-from concoord._base import tracebacks
 from concoord._client import tracing
 from concoord._client.blocking import finish
-from concoord._jobs import attempt_end, failures, scopes, step_threads
-from concoord._jobs.attempt_end import Answer
+from concoord._jobs import failures, step_threads
 from concoord._jobs.fit import MisfitError, check_binding, read_arguments
 from concoord._jobs.job import AsyncJob, BaseJob, Job
 from concoord._jobs.lease import Phase, log
-from concoord._jobs.ledger import RUNS_AGAIN
 from concoord._jobs.run import Run, current
 from concoord._jobs.scheduler import LoopScheduler
-from concoord._jobs.trial_replay import TrialReplay
 from concoord._jobs.values import encoded_result
 from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
-from concoord.object._jobterms import ERROR_CHARS_MAX, SLEEP, TRACEBACK_CHARS_MAX, Step, Wait
+from concoord.object._jobterms import ERROR_CHARS_MAX, FAILURE
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterator
@@ -35,10 +31,9 @@ if TYPE_CHECKING:
     from concoord._jobs.tasks import BaseTask
 
     WaitFor = Callable[[Coroutine[Any, Any, Any]], Any]
-    CallTask = Callable[[Run], Awaitable["Outcome"]]
 
 ORPHAN_SECONDS = 8
-"""How long steps may go on after an `async def` task has ended, as after an error in `gather`."""
+"""How long steps may go on after their task has ended, as after an error in `gather`."""
 
 Outcome = bytes | BaseException
 """How a task has ended: with an encoded result, or with an exception."""
@@ -49,20 +44,20 @@ def in_thread(task: BaseTask, run: Run, wait_for: WaitFor) -> None:
 
     If the function returns an awaitable, `wait_for` must run that awaitable in an event loop.
     """
-    finish(_execute(run, functools.partial(_call_in_thread, task, wait_for)))
+    finish(_report(run, _call_in_thread(task, wait_for, run)))
 
 
 async def in_loop(task: BaseTask, run: Run) -> None:
     """Run an `async def` task."""
-    await _execute(run, functools.partial(_call_in_loop, task))
+    await _report(run, await _call_in_loop(task, run))
 
 
-async def _call_in_thread(task: BaseTask, wait_for: WaitFor, run: Run) -> Outcome:
-    job: BaseJob = Job(run.lease.client, run.lease.taken, run)
+def _call_in_thread(task: BaseTask, wait_for: WaitFor, run: Run) -> Outcome:
+    job: BaseJob = Job(run)
     result = None
     try:
         with _around(task, run, job) as call:
-            with step_threads.stoppable(), scopes.owning(None):
+            with step_threads.stoppable():
                 result = call()
             if inspect.isawaitable(result):
                 # The task is an `async def` behind a plain decorator. Its body has not started yet,
@@ -80,7 +75,7 @@ async def _call_in_thread(task: BaseTask, wait_for: WaitFor, run: Run) -> Outcom
 async def _call_in_loop(task: BaseTask, run: Run) -> Outcome:
     run.lease.scheduler, result = LoopScheduler(), None
     try:
-        with _around(task, run, AsyncJob(run.lease.client, run.lease.taken, run)) as call:
+        with _around(task, run, AsyncJob(run)) as call:
             result, error = await _await(run, call())
             if error is not None:
                 raise error
@@ -118,10 +113,6 @@ def _around(task: BaseTask, run: Run, job: BaseJob) -> Iterator[Callable[[], Any
         try:
             yield lambda: task.function(job, *args, **kwargs)
         except BaseException as error:
-            # The hooks have seen this attempt's exception in the real run, and must not report it a
-            # second time.
-            if isinstance(run, TrialReplay):
-                raise run.lease.interruption() from None
             raised = error
             if isinstance(error, TypeError):
                 check_binding(task, args, kwargs)
@@ -141,8 +132,7 @@ async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseExceptio
     async def main() -> tuple[Any, BaseException | None]:
         scheduler.main = asyncio.current_task()
         try:
-            with scopes.owning(None):
-                return await awaitable, None
+            return await awaitable, None
         except BaseException as error:
             return None, error
         finally:
@@ -151,11 +141,7 @@ async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseExceptio
     scheduler = run.lease.scheduler = LoopScheduler()
     try:
         ending = await asyncio.shield(main())
-        if run.is_working:
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(run.let_steps_end(), ORPHAN_SECONDS)
-        if run.is_working:
-            run.losers.cancel_all()
+        await run.let_steps_end(ORPHAN_SECONDS)
     # The worker or its event loop has cancelled the run. That is not a failure of the job.
     except asyncio.CancelledError:
         run.lease.enter(Phase.LEFT)
@@ -165,17 +151,12 @@ async def _await(run: Run, awaitable: Awaitable[Any]) -> tuple[Any, BaseExceptio
     return ending
 
 
-async def _execute(run: Run, call_task: CallTask) -> None:
-    """Call the task, and then finish, fail or decline the job."""
-    outcome = await call_task(run)
+async def _report(run: Run, outcome: Outcome) -> None:
+    """Finish, fail or decline the job whose task has ended."""
     is_complete = run.end()
+    if not run.is_in_loop:
+        await run.let_steps_end(ORPHAN_SECONDS if is_complete else math.inf)
     await run.let_losers_end()
-    run.warn_of_cancelled()
-    unsent = run.ledger.unsent
-    # No step began after the failures that are not stored yet, so drop them: their steps will run
-    # again. Keep only the records of the tries that later runs must ignore, such as the steps of a
-    # race's losers. With these, the next attempt starts its races afresh.
-    unsent[:] = [it for it in unsent if it.is_given_up and is_complete and not run.objection]
     with contextlib.suppress(JobInterrupted):
         if isinstance(outcome, MisfitError) or run.objection:
             await _object(run, outcome)
@@ -184,18 +165,7 @@ async def _execute(run: Run, call_task: CallTask) -> None:
         elif isinstance(outcome, bytes):
             await _finish(run, outcome)
         else:
-            await _fail(run, outcome, call_task)
-
-
-async def _run_trial_replay(run: Run, error: BaseException, call_task: CallTask) -> Answer:
-    """Find out which later steps don't depend on the failures, by a trial replay if needed."""
-    if (question := attempt_end.question(run.ledger, error)) is None:
-        return Answer(set(), set())
-    replay = TrialReplay(run, question)
-    await replay.conduct(call_task)
-    if run.lease.phase is Phase.LEFT:
-        raise run.lease.interruption()
-    return Answer(replay.reached, replay.delayed)
+            await _fail(run, outcome)
 
 
 async def _object(run: Run, outcome: Outcome) -> None:
@@ -214,13 +184,9 @@ async def _object(run: Run, outcome: Outcome) -> None:
         await run.lease.decline(failures.sendable(text))
 
 
-def _warn_of(run: Run, skipped: list[Step]) -> None:
-    if skipped:
-        run.warn(f"the task has ended without the stored step {skipped[0].name!r}")
-
-
 async def _finish(run: Run, result: bytes) -> None:
-    _warn_of(run, run.ledger.skipped())
+    if skipped := run.ledger.skipped():
+        run.warn(f"the task has ended without the stored step {skipped[0].name!r}")
     await _flush(run)
     try:
         await run.lease.finish(result)
@@ -228,47 +194,39 @@ async def _finish(run: Run, result: bytes) -> None:
         await _fail(run, error)
 
 
-async def _fail(run: Run, error: BaseException, call_task: CallTask | None = None) -> None:
-    """End the attempt with an error. `call_task` is given if the task itself raised the error."""
-    partial = attempt_end.partial_copy(run.ledger, error)
-    if partial and not run.is_strict:
-        await _run_again(run, partial)
-    # Log the error first, because the job may leave this worker during the trial replay.
+async def _fail(run: Run, error: BaseException) -> None:
+    """End the attempt with an error. If a final failure has caused it, the job is dead.
+
+    Each further attempt would only replay that failure.
+    """
     log.error("%r has failed", run.lease, exc_info=error)
-    answer = await _run_trial_replay(run, error, call_task) if call_task else Answer(set(), set())
-    end = attempt_end.judge(run.ledger, error, answer)
-    advice = failures.missing_part_advice(partial.name) if partial else end.advice
-    if end.warning:
-        run.warn(end.warning)
-    if call_task and run.is_strict:
-        _warn_of(run, attempt_end.passed_over(run.ledger, answer.reached))
+    ledger = run.ledger
+    culprits = ledger.culprits(error)
+    # The error may have cancelled other steps, as in a `TaskGroup`. The next attempt runs them.
+    cancelled = [it for it in ledger.failed if it.is_cancelled and ledger.is_unanswered(it)]
+    retried = [(it.name, it.nth) for it in cancelled if it not in culprits]
     await _flush(run)
+    await run.lease.fail(
+        _error_line(run, error),
+        failures.user_traceback(error),
+        retried,
+        [(it.name, it.nth) for it in culprits],
+        is_fatal=bool(culprits) or failures.is_fatal(error),
+    )
+
+
+def _error_line(run: Run, error: BaseException) -> str:
+    """Describe the error. Add advice if it arose in the handler of an incomplete stored failure."""
     leaves = failures.leaves(error)
     line = failures.line(next((it for it in leaves if isinstance(it, FatalJobError)), leaves[0]))
-    if advice and advice not in line:
-        line = f"{line[: max(100, ERROR_CHARS_MAX - len(advice) - 3)]} ({advice})"
-    traceback = failures.sendable(tracebacks.user_text(error)[-TRACEBACK_CHARS_MAX:])
-    await run.lease.fail(line, traceback, end.retried, is_fatal=end.is_fatal)
-
-
-async def _run_again(run: Run, failure: Step) -> None:
-    """Make a failed step run again in a new run, because its stored exception is incomplete.
-
-    This marks the failure, and suspends the job with a sleep of zero seconds, which uses no
-    attempt. The suspension raises `JobInterrupted`. So this function returns only if the job could
-    not be suspended.
-    """
-    run.warn(
-        f"the step {failure.name!r} runs again, since the task uses a part of its exception that "
-        "can't be stored: catch it inside the step, and return what the task needs"
-    )
-    number = next(run.ledger.numbers)
-    pause = Wait(f"{failure.name[:40]} (again {number})", SLEEP, 0, is_optional=True)
-    with contextlib.suppress(FatalJobError):  # the job has no room
-        await run.flush()
-        async with run.lease.scheduler.lock:
-            await run.lease.store([failure._replace(note=f"{RUNS_AGAIN}{failure.note}")], [])
-            await run.lease.poll([pause], number, may_suspend=True)
+    for each in run.ledger.failed:
+        failure = each.outcome
+        is_copy = failure is not None and failure.kind == FAILURE and not each.is_new
+        if failure and is_copy and each.error is error.__context__ and failures.is_partial(failure):
+            advice = failures.missing_part_advice(failure.name)
+            if advice not in line and not run.ledger.culprits(error):
+                return f"{line[: max(100, ERROR_CHARS_MAX - len(advice) - 3)]} ({advice})"
+    return line
 
 
 async def _flush(run: Run) -> None:

@@ -2,25 +2,24 @@
 
 A later run gets a *copy* of the exception, with its class, arguments, attributes and cause. A
 *part* of the exception that can't be encoded, such as an HTTP response, is replaced: by its plain
-attributes if it has any, and otherwise by its `repr`. `lacks_part` recognizes the errors that a
-task gets when it uses more of such a part than was stored.
+attributes if it has any, and otherwise by its `repr`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import dis
 import reprlib
 import traceback
 import types
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from concoord._base import tracebacks
 from concoord._base.interface import module_name
 from concoord._concoord import basic_size, decode, encode
 from concoord._values.exceptions import deserialize_exception, serialize_exception
 from concoord.exception import FatalJobError, RemoteError
-from concoord.object._jobterms import ERROR_CHARS_MAX
+from concoord.object._jobterms import ERROR_CHARS_MAX, TRACEBACK_CHARS_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -31,9 +30,6 @@ PART_BYTES_MAX = 16 << 10
 """An argument or an attribute of an exception is stored whole only up to this size."""
 DEPTH_MAX = 4
 """How deeply exceptions and lists may be nested inside a stored exception."""
-
-MISUSES = AttributeError, TypeError, LookupError, ValueError
-"""The exceptions that code typically raises when it gets a string in place of another object."""
 
 
 def dump(error: BaseException) -> bytes:
@@ -49,23 +45,9 @@ def load(failure: Step) -> BaseException:
     return _load_error(failure, *decode(failure.result or b""))
 
 
-def lacks_part(failure: Step, copy: BaseException, error: BaseException, others: set[int]) -> bool:
-    """Return whether `error` comes from using a part of `failure` that was not stored.
-
-    `copy` is the exception that `load` returned for `failure`. An error in the handler of an
-    incomplete copy is assumed to come from the missing part. That guess is not made for the
-    exceptions of other steps, whose ids are in `others`.
-    """
-    for each in chain(error):
-        if isinstance(each, MissingPartError):
-            if each.failure == failure:
-                return True
-        elif each is not copy and isinstance(each, MISUSES) and not _is_raise_statement(each):
-            is_likely = id(each) not in others and each.__context__ is copy
-            is_proven = getattr(each, "obj", None) is copy
-            if is_proven or (is_likely and _is_partial(decode(failure.result or b""))):
-                return True
-    return False
+def is_partial(failure: Step) -> bool:
+    """Return whether the copy of a stored exception lacks a part."""
+    return _is_partial(decode(failure.result or b""))
 
 
 def missing_part_advice(step: str) -> str:
@@ -79,13 +61,16 @@ def missing_part_advice(step: str) -> str:
 class MissingPartError(AttributeError, TypeError):
     """A task has used a part of an exception that could not be stored."""
 
-    failure: Step | None = None
-
 
 def line(error: BaseException) -> str:
     """Return the class and the message of an exception as one line of limited length."""
     text = " ".join("".join(traceback.format_exception_only(error)).split())
     return sendable(text[:ERROR_CHARS_MAX])
+
+
+def user_traceback(error: BaseException) -> str:
+    """Return the end of the traceback of an exception, without the frames of this package."""
+    return sendable(tracebacks.user_text(error)[-TRACEBACK_CHARS_MAX:])
 
 
 def sendable(text: str) -> str:
@@ -101,63 +86,28 @@ def leaves(error: BaseException) -> list[BaseException]:
     return [leaf for it in _members(error) for leaf in leaves(it)] or [error]
 
 
-def causes(error: BaseException, *, is_strict: bool) -> set[int]:
+def is_fatal(error: BaseException) -> bool:
+    """Return whether an exception is a `FatalJobError`, or a group that contains one."""
+    return any(isinstance(it, FatalJobError) for it in leaves(error))
+
+
+def causes(error: BaseException) -> set[int]:
     """Return the ids of an exception, of its group members, and of its `raise ... from` causes.
 
     An exception that was only being handled (`__context__`) is not a cause, because the task went
-    on after it. For a task that is not strict, it does count if its handler raised the new
-    exception with a `raise` statement.
+    on after it.
     """
     found: set[int] = set()
     left: list[BaseException | None] = [error]
     while left:
         if (each := left.pop()) is not None and id(each) not in found:
             found.add(id(each))
-            # The causes of a fatal error must not run again after `retry()`, because the task may
-            # have undone its earlier steps.
-            if isinstance(each, FatalJobError):
-                continue
             left += each.__cause__, *_members(each)
             # A cancellation may pass from one asyncio task to the next as a new exception.
             pair = each, each.__context__
-            is_passed_on = all(isinstance(it, asyncio.CancelledError) for it in pair)
-            if is_passed_on or (not is_strict and _is_raised_by_handler(each)):
+            if all(isinstance(it, asyncio.CancelledError) for it in pair):
                 left.append(each.__context__)
     return found
-
-
-def _is_raised_by_handler(error: BaseException) -> bool:
-    last = _origin(error)
-    handled = getattr(error.__context__, "__traceback__", None)
-    if not last or not handled or last.tb_frame is not handled.tb_frame:
-        return False
-    is_plain = error.__cause__ is None and not isinstance(error, AssertionError)
-    return is_plain and _is_raise_statement(error)
-
-
-def _is_raise_statement(error: BaseException) -> bool:
-    """Return whether an exception comes from a `raise` statement, not from an operation."""
-    last = _origin(error)
-    code = last.tb_frame.f_code.co_code[last.tb_lasti] if last else 0
-    return dis.opname[code] == "RAISE_VARARGS"
-
-
-def _origin(error: BaseException) -> types.TracebackType | None:
-    last = error.__traceback__
-    while last and last.tb_next:
-        last = last.tb_next
-    return last
-
-
-def chain(error: BaseException) -> list[BaseException]:
-    """Return an exception with all its causes, contexts and group members, at any depth."""
-    found: dict[int, BaseException] = {}
-    left: list[BaseException | None] = [error]
-    while left:
-        if (each := left.pop()) is not None and id(each) not in found:
-            found[id(each)] = each
-            left += each.__cause__, each.__context__, *_members(each)
-    return list(found.values())
 
 
 def _members(error: Any) -> Any:
@@ -243,9 +193,7 @@ class _Remains(types.SimpleNamespace):
         self._lack(repr(name))
 
     def _lack(self, what: str) -> NoReturn:
-        error = MissingPartError(f"{what} is missing, since {missing_part_advice(self._step)}")
-        error.failure = getattr(self, "_failure", None)
-        raise error
+        raise MissingPartError(f"{what} is missing, since {missing_part_advice(self._step)}")
 
     @property
     def _step(self) -> str:

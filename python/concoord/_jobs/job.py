@@ -9,9 +9,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 from concoord._base.duration import Duration, to_seconds
 from concoord._client.blocking import finish
 from concoord._jobs import branches, races
-from concoord._jobs.lease import JobLease
 from concoord._jobs.retries import Retries
-from concoord._jobs.run import Run
 from concoord.object._jobterms import ANY_SIGNAL, SIGNAL, SLEEP, Wait, check_name, check_number
 
 if TYPE_CHECKING:
@@ -19,6 +17,7 @@ if TYPE_CHECKING:
 
     from concoord._jobs.branches import Ending
     from concoord._jobs.calls import BaseHandle
+    from concoord._jobs.run import Run
 
     Pending = Coroutine[Any, Any, Ending]
 
@@ -70,21 +69,29 @@ class BaseJob:
     """The id of the job."""
     task: str
     """The name of the job's task."""
-    attempt: int
-    """The number of this attempt, from 1. A sleep or a wait does not begin a new one."""
     token: int
     """The fencing token. It is greater each time that a worker takes the job."""
 
-    def __init__(self, client: Any, taken: dict[str, Any], run: Run | None = None) -> None:
-        """Stand for a job that `take` has returned. Workers create jobs."""
-        self._run, self.task = run or Run(JobLease(client, taken)), taken["task"]
-        self.id, self.attempt, self.token = taken["id"], taken["attempt"], taken["token"]
+    def __init__(self, run: Run) -> None:
+        """Stand for the job of a run. Workers create jobs."""
+        taken = run.lease.taken
+        self._run = run
+        self.id, self.task, self.token = taken["id"], taken["task"], taken["token"]
+
+    @property
+    def attempt(self) -> int:
+        """The number of this try of the running step, from 1.
+
+        Outside of steps, it is the number of the job's attempt. Neither a wait nor the next try of
+        a step begins a new attempt.
+        """
+        return self._run.attempt()
 
     @property
     def step_key(self) -> str:
         """An idempotency key for the running step, to pass to a service such as a payment API.
 
-        The key is the same in all attempts of this step, and no other step has that key.
+        The key is the same in all tries of this step, and no other step has that key.
         """
         return self._run.step_key()
 
@@ -106,9 +113,7 @@ class BaseJob:
     ) -> Pending:
         former_name = kwargs.pop("former_name", None)
         call = functools.partial(function, *args, **kwargs)
-        if retries:
-            return retries.step(self._run, name, former_name, call)
-        return self._run.step(name, former_name, call)
+        return self._run.step(name, former_name, call, retries)
 
     def _timeout(
         self, name: str, seconds: Duration, function: Any, args: Any, kwargs: dict[str, Any]
@@ -184,8 +189,10 @@ class Job(BaseJob):
         The function runs at least once. It runs again if the worker dies before the outcome is
         stored, so pass `Job.step_key` to a service that must not act twice.
 
-        An exception of the function reaches the task. If the task catches the exception and goes
-        on, the exception is stored, and later runs get a copy of it.
+        If the function raises an exception, the step tries again, with the `max_attempts` and the
+        `backoff` of the task. The task sees only the exception of the last try, or a
+        `FatalJobError`. That failure is stored and final: later runs get a copy of it. If the task
+        does not catch it, the job is dead.
 
         Args:
             name: The name of the step, which no other step of this job may have.
@@ -203,7 +210,7 @@ class Job(BaseJob):
     def step_with(
         self, *, attempts: int = 3, backoff: Duration = 1, max_backoff: Duration = 3600
     ) -> _Step:
-        """Return a variant of `Job.step` that repeats its function after an exception.
+        """Return a variant of `Job.step` with other retries than those of the task.
 
         >>> @jobs.task
         ... def total(job, prices):
@@ -212,7 +219,7 @@ class Job(BaseJob):
         ...     total.start([3, 4]).result()
         7
 
-        The task sees only the exception of the last try. A `FatalJobError` ends the tries at once.
+        With `attempts=1`, the task sees the first exception of the function at once.
 
         Args:
             attempts: How often the step calls its function at most.
@@ -256,7 +263,7 @@ class Job(BaseJob):
 
         Returns:
             The keyword of the first function that ends, and its result. If that function raises an
-            exception, `race` raises the exception.
+            exception, `race` raises it at once, as a final failure.
         """
         return tuple(_unpack(finish(races.race(self._run, name, branches))))
 
@@ -287,7 +294,8 @@ class Job(BaseJob):
             name: The name of the race, which no step of this job may have.
             seconds: The `Duration` that the function may take. The time also passes while the job
                 sleeps or waits inside the function.
-            function: The function to call. It may have steps and waits.
+            function: The function to call. It may have steps and waits. After an exception outside
+                of these, it is tried again like the function of a step, with a new deadline.
             *args: The positional arguments of the function.
             **kwargs: The keyword arguments of the function.
 
@@ -395,7 +403,7 @@ class Job(BaseJob):
         ...     close_month.start().result()
         'invoice for bob'
 
-        Each of the errors below counts as a failure of this step.
+        Each of the errors below is a final failure of this step.
 
         Args:
             name: The name of the wait, which no step of this job may have.
@@ -486,7 +494,7 @@ class AsyncJob(BaseJob):
     def step_with(
         self, *, attempts: int = 3, backoff: Duration = 1, max_backoff: Duration = 3600
     ) -> _AsyncStep:
-        """Return a `step` with retries, as `Job.step_with` does. Await its call, not this one."""
+        """Return a `step` with other retries, as `Job.step_with` does. Await that step."""
         retries = _retries(attempts, backoff, max_backoff)
 
         async def step(name: str, function: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -567,7 +575,13 @@ def _unpack(ending: Ending) -> Any:
 
 
 def _retries(attempts: int, backoff: Duration, max_backoff: Duration) -> Retries:
-    return Retries(attempts, to_seconds("backoff", backoff), to_seconds("max_backoff", max_backoff))
+    retries = Retries(
+        attempts, to_seconds("backoff", backoff), to_seconds("max_backoff", max_backoff)
+    )
+    check_number("attempts", retries.attempts, 1, 10**9)
+    check_number("backoff", retries.backoff)
+    check_number("max_backoff", retries.max_backoff)
+    return retries
 
 
 def _seconds(name: str, duration: Duration, units: dict[str, float]) -> float:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
 
     from concoord._jobs.shared_stores import SharedStores
-    from concoord.object._jobterms import Outcome, StepKey, Wait
+    from concoord.object._jobterms import Outcome, Wait
 
 PASSING = (
     CallCancelledError,
@@ -63,13 +63,16 @@ class JobLease:
     Calls raise `JobInterrupted` once the job has left.
     """
 
+    has_real_time = True
+    """Whether the queue's clock goes on during a run. In a unit test, it stands still."""
+
     def __init__(
         self, client: Any, taken: dict[str, Any], shared: SharedStores | None = None
     ) -> None:
         """Hold the job `taken`. `client` is a `Client`, or the stand-in of `LocalJobs`."""
         self.client, self.taken = client, taken
         self.scheduler: ThreadScheduler | LoopScheduler = ThreadScheduler()
-        self.is_lost = False
+        self.is_lost = self.is_suspended = False
         self._session = client.health()[2]
         self._reached = [Phase.WORKING]
         self._shared = shared
@@ -145,6 +148,7 @@ class JobLease:
         """
         is_held, outcome = await self._call("poll", list(map(tuple, waits)), number, may_suspend)
         if not is_held:
+            self.is_suspended = True
             self.enter(Phase.LEFT)
             raise self.interruption()
         return None if outcome is None else Step(*outcome)
@@ -164,10 +168,16 @@ class JobLease:
             self.enter(Phase.LEFT)
 
     async def fail(
-        self, error: str, traceback: str, retried: list[StepKey], *, is_fatal: bool
+        self,
+        error: str,
+        traceback: str,
+        retried: list[tuple[str, int]],
+        culprits: list[tuple[str, int]],
+        *,
+        is_fatal: bool,
     ) -> None:
-        """End the attempt."""
-        await self._leave("fail", error, traceback, is_fatal, retried)
+        """End the attempt. `Jobs.fail` describes the parameters."""
+        await self._leave("fail", error, traceback, is_fatal, retried, culprits)
 
     async def decline(self, objection: str) -> None:
         """Leave the job to other workers."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from concoord._base.duration import Duration
 from concoord._client import aio
 from concoord._host.local_objects import LocalObjects
-from concoord._jobs import execution, step_threads
+from concoord._jobs import execution
 from concoord._jobs.lease import JobLease
 from concoord.object._jobterms import FINISHED
 from concoord.object.jobs import Jobs
@@ -52,7 +52,6 @@ class LocalJobs:
         self.objects = objects or LocalObjects(Jobs)
         self._jobs: Any = jobs
         self._client = _Client(self.objects, jobs._client.name)
-        step_threads.watch_pools()
 
     def __enter__(self) -> Self:
         """Redirect the calls of the proxy, its tasks and its handles."""
@@ -106,7 +105,7 @@ class LocalJobs:
             if not (taken := self._client.call("take", "local", offers, 1, 0)):
                 return
             task = self._jobs.tasks[taken[0]["task"]]
-            yield task, task._new_run(JobLease(self._client, taken[0]))
+            yield task, task._new_run(_Lease(self._client, taken[0]))
 
     def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         if method != "wait":
@@ -126,6 +125,10 @@ class LocalJobs:
             reason = f" after {error}" if error else ""
             raise TimeoutError(f"the job {job!r} is {state}{reason}: only advance lets time pass")
         return outcome
+
+
+class _Lease(JobLease):
+    has_real_time = False
 
 
 class _Client:

@@ -1,83 +1,92 @@
 """Tracks work that goes on although the task no longer waits for it.
 
 A *loser* is a branch of a race that another branch has won. A loser's running step can't be undone,
-so the job waits for that step before it goes on. A step that asyncio has cancelled may also have
-left a thread running, as with `asyncio.to_thread`. The job gets a warning about that thread.
+so the job waits for that step before it goes on. The job also waits for the thread of a step that
+was cancelled inside `asyncio.to_thread`, since a cancellation does not stop that thread.
 """
 
 from __future__ import annotations
 
+import asyncio
+import inspect
+import types
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from concurrent.futures import Future
+    from collections.abc import Awaitable, Callable, Coroutine, Generator
 
-    from concoord._jobs.ledger import Try
+    from concoord._jobs.ledger import Ask
     from concoord._jobs.step_threads import StepThreads
 
 
 class Losers:
-    """The steps and the pool work of one run that may outlive their race or their cancellation."""
+    """The steps and threads of one run that may outlive their race or their cancellation."""
 
     def __init__(self) -> None:
         """Start with no work."""
-        self.steps: set[Try] = set()
+        self.steps: set[Ask] = set()
         """All steps whose functions are running, or are about to run."""
         self.threads: list[StepThreads] = []
         """The threads of the branches that have lost. The worker interrupts them when it stops."""
-        self.cancelled: dict[Try, list[Future[Any]]] = {}
-        """The cancelled steps with their work in pools, until `take_warnings` is called."""
-        self._futures: dict[Future[Any], Try] = {}
-        """The unfinished work in pools, with the step that submitted it."""
-        self._last: dict[Try, Future[Any]] = {}
-        """The latest work that each running step has submitted, even if that work has finished."""
-
-    def add_future(self, future: Future[Any], step: Try) -> None:
-        """Note that a step has submitted work to a pool.
-
-        Cancelling the step won't stop running work.
-        """
-        self._futures[future] = step
-        future.add_done_callback(self._futures.pop)
-        if step in self.steps:
-            self._last[step] = future
-
-    def cancel(self, step: Try) -> None:
-        """Note that the task has cancelled a step.
-
-        The step's latest pool work is recorded even if it has finished, because it may have
-        succeeded just before the cancellation.
-        """
-        running = [future for future, it in self._futures.copy().items() if it is step]
-        if last := self._last.get(step):
-            self.cancelled[step] = [*running, last]
-
-    def cancel_all(self) -> None:
-        """Note that the steps that have outlived the task are about to be cancelled."""
-        for each in self.steps.copy():
-            if each.branch is None or not each.branch.has_lost:
-                self.cancel(each)
-
-    def forget(self, step: Try) -> None:
-        """Note that a step has ended."""
-        self._last.pop(step, None)
-
-    def take_warnings(self) -> list[str]:
-        """Return a warning for each cancelled step whose thread still runs or has succeeded.
-
-        The cancelled steps are then forgotten, so each is reported once.
-        """
-        texts = []
-        while self.cancelled:
-            step, futures = self.cancelled.popitem()
-            if not all(it.done() for it in futures):
-                texts.append(f"the step {step.name!r} was cancelled, but its thread still runs")
-            elif any(not it.cancelled() and it.exception() is None for it in futures):
-                texts.append(f"the step {step.name!r} was cancelled, but its thread has succeeded")
-        return texts
+        self._futures: list[asyncio.Future[Any]] = []
+        """The calls of `asyncio.to_thread` in which steps were cancelled."""
 
     @property
     def are_working(self) -> bool:
-        """Whether a branch that has lost its race still has a running step, or work in a pool."""
-        cancelled = [it for it in self._futures.copy().values() if it.outcome is None]
-        return any(it.branch.has_lost for it in (*self.steps.copy(), *cancelled) if it.branch)
+        """Whether a loser still has a running step, or a cancelled step a running thread."""
+        if any(it.branch.has_lost for it in self.steps.copy() if it.branch):
+            return True
+        return not all(it.done() for it in self._futures)
+
+    def watch(self, work: Awaitable[Any]) -> Awaitable[Any]:
+        """Return an awaitable for the work of a step that notes a thread which outlives it."""
+        return _drive(work, self._futures) if inspect.iscoroutine(work) else work
+
+
+@types.coroutine
+def _drive(
+    work: Coroutine[Any, Any, Any], outliving: list[asyncio.Future[Any]]
+) -> Generator[Any, Any, Any]:
+    """Do `await work`, but keep the future of `asyncio.to_thread` pending until its thread ends.
+
+    A cancellation still reaches `work` at once. If it ends `work`, the future goes to `outliving`.
+    """
+    left: list[asyncio.Future[Any]] = []
+    resume: Callable[[Any], Any] = work.send
+    value: Any = None
+    try:
+        while True:
+            awaited = resume(value)
+            is_thread = asyncio.isfuture(awaited) and _is_in_to_thread(work)
+            resume, value = work.send, None
+            try:
+                if is_thread:
+                    yield from asyncio.wait([awaited]).__await__()
+                else:
+                    value = yield awaited
+            except BaseException as error:
+                resume, value = work.throw, error
+                if is_thread:
+                    awaited.add_done_callback(_ignore_outcome)
+                    left.append(awaited)
+    except StopIteration as end:
+        return end.value
+    except asyncio.CancelledError:
+        outliving += left
+        left.clear()
+        raise
+    finally:
+        for each in left:
+            each.cancel()
+
+
+def _is_in_to_thread(work: Any) -> bool:
+    while inspect.iscoroutine(work.cr_await):
+        work = work.cr_await
+    return work.cr_code is asyncio.to_thread.__code__
+
+
+def _ignore_outcome(future: asyncio.Future[Any]) -> None:
+    """Keep asyncio from logging an exception that nobody has retrieved."""
+    if not future.cancelled():
+        future.exception()

@@ -9,7 +9,7 @@ the winner, and the others are *losers*. The winner's outcome is stored as the o
 the race, and another run may have another winner.
 
 A time-out is a race between the function and a sleep. When the race ends, that sleep is given up,
-so an attempt that repeats the race has the whole time again.
+so the next try of the time-out has the whole time again.
 """
 
 from __future__ import annotations
@@ -25,9 +25,8 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from concoord._client.blocking import finish
-from concoord._jobs import branches, django_connections, scopes, step_threads
+from concoord._jobs import branches, django_connections, step_threads
 from concoord._jobs.branches import Branch, Ending, Race, Win
-from concoord._jobs.ledger import Role, Try
 from concoord._jobs.run import CHECK_SECONDS, POLL_SECONDS, Run
 from concoord._jobs.values import encoded_result
 from concoord.exception import FatalJobError, JobInterrupted
@@ -35,6 +34,8 @@ from concoord.object._jobterms import SLEEP, STEP, Wait
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
+
+    from concoord._jobs.ledger import Ask
 
 BRANCHES_MAX = 100
 
@@ -61,21 +62,25 @@ class _Contest:
         self._seconds = seconds
         self._deadline: str | None = None
         """The name of the sleep that serves as the deadline of a time-out."""
-        self._left: list[Try] = []
-        """The tries of the branches that had not ended when the race ended."""
-        self._threads = {key: run.threads.new_part() for key in (*entries, DEADLINE)}
+        self._left: list[Ask] = []
+        """The asks of the branches that had not ended when the race ended."""
+        self._threads: dict[str, step_threads.StepThreads] = {}
 
     async def perform(self, name: str) -> Ending:
         try:
             self._check()
-            step = await self._run.begin(name, STEP, None, Role.DURABLE)
+            step = await self._run.begin(name, STEP, None)
+            step.is_race = True
             # Unlike a plain step, a race can't reuse its name after a failure: the steps in its
             # branches would reuse their names, too.
             if step.nth:
                 error = self._run.ledger.duplicate(step.name)
                 self._run.ledger.end(step, error)
                 raise error
-            return await self._run.perform(step, self._produce)
+            # A coroutine can run only once. The next try of a race could have another winner.
+            may_retry = self._seconds is not None and callable(self._entries[BODY])
+            rule = self._run.retries if may_retry else None
+            return await self._run.perform(step, self._produce, rule)
         finally:
             for each in self._entries.values():
                 if inspect.iscoroutine(each) and _has_not_begun(each):
@@ -88,16 +93,21 @@ class _Contest:
             if not callable(each) and not (self._run.is_in_loop and inspect.iscoroutine(each)):
                 raise TypeError(f"a branch must be a function that is not yet called: {each!r:.99}")
 
-    async def _produce(self, step: Try) -> BaseException | None:
+    async def _produce(self, step: Ask) -> BaseException | None:
         run = self._run
         await run.admit(step)
         has_run_before = any(it.name.startswith(f"{step.name}/") for it in run.ledger.stored)
         patience = POLL_SECONDS if has_run_before else CHECK_SECONDS
         own = Race(step.name, catch_up_until=time.monotonic() + patience)
         entries = self._enter(step, own)
+        self._threads = {key: run.threads.new_part() for key in entries}
         run.races[step] = own
         try:
-            await (self._in_loop if self._run.is_in_loop else self._in_threads)(own, entries)
+            await (
+                self._in_loop(own, entries)
+                if run.is_in_loop
+                else self._in_threads(step, own, entries)
+            )
             await run.check()
             ending = self._ending(step, own)
             given_up = {it.name: it.nth for it in self._left if it.has_begun and not it.outcome}
@@ -107,7 +117,7 @@ class _Contest:
         finally:
             del run.races[step]
 
-    def _enter(self, step: Try, own: Race) -> dict[str, Any]:
+    def _enter(self, step: Ask, own: Race) -> dict[str, Any]:
         """Add the branches to the race `own`. Return their functions by key, in the same order."""
         entries = dict(self._entries)
         for key in entries:
@@ -125,7 +135,7 @@ class _Contest:
 
     def _sleep(self, name: str) -> Any:
         async def sleep() -> None:
-            ending = await self._run.wait(Wait(name, SLEEP, self._seconds), Role.IMPLIED)
+            ending = await self._run.wait(Wait(name, SLEEP, self._seconds), is_deadline=True)
             if ending.error:
                 raise ending.error
 
@@ -135,14 +145,13 @@ class _Contest:
         async def follow(branch: Branch, key: str) -> None:
             branches.current.set(branch)
             try:
-                with self._threads[key].owning(), scopes.owning(within):
+                with self._threads[key].owning():
                     result = entries[key]() if callable(entries[key]) else entries[key]
                     ending = Ending(await result if inspect.isawaitable(result) else result)
             except BaseException as error:
                 ending = Ending(error=error)
             own.end(Win(key, ending))
 
-        within = self._run.scopes.enclosing_step
         tasks = [asyncio.create_task(it) for it in map(follow, own.branches, entries)]
         try:
             await asyncio.wait(tasks, timeout=self._seconds, return_when=asyncio.FIRST_COMPLETED)
@@ -152,23 +161,26 @@ class _Contest:
                 each.cancel()
         await asyncio.wait(tasks)
 
-    async def _in_threads(self, own: Race, entries: dict[str, Any]) -> None:
+    async def _in_threads(self, step: Ask, own: Race, entries: dict[str, Any]) -> None:
         def follow(branch: Branch, key: str) -> None:
             branches.current.set(branch)
             try:
-                with self._threads[key].owning(), step_threads.stoppable(), scopes.owning(within):
+                with self._threads[key].owning(), step_threads.stoppable():
                     ending = Ending(entries[key]())
             except BaseException as error:
                 ending = Ending(error=error)
             own.end(Win(key, ending))
+            self._run.threaded_branches.discard(branch)
             has_ended.set()
             django_connections.close_all()
 
-        within = self._run.scopes.enclosing_step
         has_ended = threading.Event()
         until = time.monotonic() + (math.inf if self._seconds is None else self._seconds)
         try:
             for branch, key in zip(own.branches, entries, strict=True):
+                # A race in a pool must not keep the other threads of that pool from their steps.
+                if not step.lacks_context and (self._seconds is None or key == BODY):
+                    self._run.threaded_branches.add(branch)
                 context = contextvars.copy_context()
                 work = functools.partial(context.run, follow, branch, key)
                 threading.Thread(target=work, name="concoord-branch", daemon=True).start()
@@ -184,7 +196,7 @@ class _Contest:
         winner = own.wins[0].key
         self._run.losers.threads += [it for key, it in self._threads.items() if key != winner]
 
-    def _ending(self, step: Try, own: Race) -> bytes | BaseException:
+    def _ending(self, step: Ask, own: Race) -> bytes | BaseException:
         """Return the outcome of the race: the winner's encoded result, or an exception."""
         key, (value, error) = own.wins[0]
         if isinstance(error, JobInterrupted | asyncio.CancelledError):
@@ -192,6 +204,7 @@ class _Contest:
         if error is not None:
             return error
         if self._seconds is not None and key == DEADLINE:
+            step.has_timed_out = True
             return TimeoutError(f"{step.name!r} has not ended within {self._seconds:g} s")
         try:
             result = (key, value) if self._seconds is None else value

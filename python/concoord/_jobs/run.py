@@ -11,17 +11,17 @@ outcomes. Take this task:
 If `ship` fails and `refund` begins, each later run must see `ship` fail, too. Otherwise the job
 could refund and then ship. So this module keeps one rule: **before a step or a wait begins, each
 outcome that the task has seen is stored.** A later run then takes the same branch of the task's
-code, unless the queue forgets a failure (see `attempt_end`), or the task branches on a value that
-is not stored. A run that has skipped a stored step is noticed when it reaches its first new step.
+code, unless the task branches on a value that is not stored. A run that has skipped a stored step
+is noticed when it reaches its first new step.
 
 A step goes through these methods of `Run`:
 
 1. `begin` reserves the step's name, and looks for a stored outcome.
-2. `perform` replays that outcome. If there is none, the next three methods produce one.
-3. `admit` stores the outcomes that the task has seen, and checks that the job may go on.
+2. `perform` replays that outcome. If there is none, the next three methods make one try.
+3. `admit` stores what is still unsent, and checks that the job may go on.
 4. `_call` calls the step's function.
-5. `conclude` records the outcome. A result is stored at once, and a failure only if the task goes
-   on to another step.
+5. `conclude` stores the result or the final failure. After any other failure, it only counts the
+   try, and `perform` makes the next one after a pause.
 
 Tasks in threads and asyncio tasks share these coroutines. The coroutines return the exception of a
 step instead of raising it, because a coroutine would turn a `StopIteration` into a `RuntimeError`.
@@ -32,7 +32,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
-import functools
 import hashlib
 import inspect
 import math
@@ -40,10 +39,10 @@ import time
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from concoord._client import tracing
-from concoord._jobs import branches, call_stacks, failures, scopes, step_threads
-from concoord._jobs.branches import Ending, Race
+from concoord._jobs import branches, failures, old_versions, retries, step_threads
+from concoord._jobs.branches import Branch, Ending, Race
 from concoord._jobs.lease import JobLease, Phase, log
-from concoord._jobs.ledger import Asker, Ledger, Role, Scope, Strictness, Try
+from concoord._jobs.ledger import Ask, Ledger
 from concoord._jobs.losers import Losers
 from concoord._jobs.scheduler import LoopScheduler
 from concoord._jobs.values import encoded_result, read_stored, value_of
@@ -56,6 +55,7 @@ from concoord.object._jobterms import (
     COUNT_MAX,
     FAILURE,
     FINISHED,
+    PAUSE,
     RACE_OVER,
     SIGNAL,
     STEP,
@@ -67,9 +67,10 @@ from concoord.object._jobterms import (
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
-    from concurrent.futures import Future
 
-    from concoord._jobs.patches import Submit, Work
+    from concoord._jobs.retries import Retries
+
+    Produce = Callable[[Ask], Awaitable[BaseException | None]]
 
 CHECK_SECONDS = 0.02
 """The pause between two checks in loops that wait for another thread or asyncio task of a run."""
@@ -87,9 +88,9 @@ LEAD_SECONDS_MAX = 10
 """The longest time that a new step waits for the task to ask for skipped stored steps."""
 
 current: contextvars.ContextVar[Run | None] = contextvars.ContextVar("run", default=None)
-"""The run to which the calling code belongs, if any."""
-_running: contextvars.ContextVar[Try | None] = contextvars.ContextVar("step", default=None)
-"""The step whose function the calling code is in. New plain threads don't inherit this variable."""
+"""The run to which the calling code belongs. Pools and new threads may not inherit it."""
+_running: contextvars.ContextVar[Ask | None] = contextvars.ContextVar("step", default=None)
+"""The step whose function the calling code is in."""
 
 
 class Objection(NamedTuple):
@@ -97,45 +98,37 @@ class Objection(NamedTuple):
 
     text: str
     is_in_step: bool = False
-    """Whether the problem showed inside a step's function. The job then fails for good.
+    """Whether the problem showed inside the function of a step or a race. The job is then dead.
 
     Declining the job would not help: each worker that tried the job would call that function again.
     """
 
 
-def _is_in_function(step: Try) -> bool:
-    """Return whether a step is known to be asked for by the function of another step."""
-    return step.within is not None and step.within.kind == STEP and not step.may_be_outside
-
-
 class Run:
     """Performs the steps and waits that a task asks for in one run."""
 
-    def __init__(
-        self,
-        lease: JobLease,
-        strictness: Strictness = Strictness.WARNING,
-        time_limit: float | None = None,
-    ) -> None:
+    def __init__(self, lease: JobLease, of_task: Retries, time_limit: float | None) -> None:
         """Prepare a run with the outcomes that earlier runs of the job have stored."""
         self.lease = lease
-        self.ledger = Ledger(lease.taken["task"], lease.stored(), strictness)
-        self.threads = step_threads.StepThreads(self._hand_over)
+        self.ledger = Ledger(lease.taken["task"], lease.stored(), lease.taken["cut_off"])
+        self.retries = of_task
+        """The retries of the task, which its steps have by default."""
+        self.threads = step_threads.StepThreads()
         self.losers = Losers()
-        self.scopes = scopes.Scopes()
         self.time_limit = time_limit
         self.objection: Objection | None = None
-        self.races: dict[Try, Race] = {}
+        self.races: dict[Ask, Race] = {}
         """The races that are under way, by the step that stands for each race."""
-        self._stacks: dict[call_stacks.CallStack, call_stacks.CallStack] = {}
-        """Interns call stacks, so that all steps of a loop share one tuple."""
+        self.threaded_branches: set[Branch] = set()
+        """The branches whose threads have not ended, and might hand steps to other threads."""
+        self._waited = 0.0
+        """About how long the waits of this run have stayed on the worker."""
         self._has_read_ahead = False
-        self._has_used_pool = False
         self.blocked_by: list[str] = []
         """The ids of the jobs for which the task is blocking in `handle.result()`."""
-        self._working: set[Try] = set()
+        self._working: set[Ask] = set()
         """The steps that `admit` has allowed to begin, and that have not ended."""
-        self._waiting: dict[Try, Wait] = {}
+        self._waiting: dict[Ask, Wait] = {}
         self._warnings: list[str] = []
         self._warnings_sent = 0
         self._refused: dict[int, FatalJobError] = {}
@@ -144,20 +137,25 @@ class Run:
         """The phase of the lease at the moment when the task returned or raised."""
 
     @property
-    def is_strict(self) -> bool:
-        """Whether the task has `strict_steps`."""
-        return self.ledger.strictness.is_strict
+    def is_in_step(self) -> bool:
+        """Whether the caller is known to be in the function of a step."""
+        return _running.get() is not None
 
     @property
-    def is_in_step(self) -> bool:
-        """Whether the caller is in a running step's function, or in a thread of that step."""
-        return self._running_step() is not None
+    def _lacks_context(self) -> bool:
+        return current.get() is not self
 
-    def _running_step(self) -> Try | None:
-        if step := _running.get():
-            return step
-        enclosing = self.scopes.enclosing_step
-        return enclosing if enclosing in self._working else None
+    @property
+    def _may_be_in_step(self) -> bool:
+        """Whether the caller is in a step's function, or may be in a pool of that function."""
+        if self.is_in_step:
+            return True
+        return self._lacks_context and not all(it.lacks_context for it in list(self._working))
+
+    def attempt(self) -> int:
+        """Return the number of the running try. Outside of steps, return that of the attempt."""
+        step = _running.get()
+        return step.tries + 1 if step else int(self.lease.taken["attempt"])
 
     def step_key(self) -> str:
         """Return the idempotency key of the running step. A renamed step keeps its key."""
@@ -173,16 +171,27 @@ class Run:
         text = f"{self.lease.taken['identity']}\n{name}"
         return hashlib.sha256(text.encode()).hexdigest()[:32]
 
-    async def step(self, name: str, former_name: str | None, function: Callable[[], Any]) -> Ending:
+    async def step(
+        self,
+        name: str,
+        former_name: str | None,
+        function: Callable[[], Any],
+        own_retries: Retries | None,
+    ) -> Ending:
         """Perform `job.step`: return the step's stored outcome, or else call the function."""
         step = await self.begin(name, STEP, former_name)
-        step.function = call_stacks.identity(function)
-        return await self.perform(step, lambda it: self.work(it, function))
+        if step.outcome:
+            attempts = own_retries.attempts if own_retries else 1
+            old_versions.skip_failed_tries(step, attempts, self.ledger.stored, self.ledger.look_up)
+        return await self.perform(
+            step, lambda it: self.work(it, function), own_retries or self.retries
+        )
 
-    async def wait(self, wait: Wait, role: Role = Role.PLAIN) -> Ending:
+    async def wait(self, wait: Wait, *, is_deadline: bool = False) -> Ending:
         """Sleep, or wait for signals."""
         wait.checked()
-        step = await self.begin(wait.name, wait.kind, wait.former_name, role)
+        step = await self.begin(wait.name, wait.kind, wait.former_name)
+        step.is_deadline = is_deadline
         named = wait._replace(name=step.name, former_name=step.former_name)
         return await self.perform(step, lambda it: self._wait(it, named))
 
@@ -204,7 +213,7 @@ class Run:
                 self.object_to(f"a result for {name!r}: {text}")
             return found
 
-        async def collect(step: Try) -> BaseException | None:
+        async def collect(step: Ask) -> BaseException | None:
             await self._wait(step, Wait(step.name, CHILDREN), have_ended)
             return await self.work(step, values)
 
@@ -240,25 +249,20 @@ class Run:
         self.lease.enter(Phase.INTERRUPTED)
         return self._ended_in < Phase.INTERRUPTED and self.lease.phase is not Phase.LEFT
 
-    async def let_steps_end(self) -> None:
+    async def let_steps_end(self, seconds: float = math.inf) -> None:
         """Wait until the running steps have ended, or the job has left this worker."""
-        while self.is_working:
+        while self.is_working and seconds > 0:
             await self.lease.scheduler.sleep(CHECK_SECONDS)
+            seconds -= CHECK_SECONDS
 
     async def let_losers_end(self) -> None:
-        """Wait until the losers of races have no running step, or the job has left this worker.
+        """Wait until no step runs that the task has given up, or the job has left this worker.
 
         The job leaves the worker at its time limit, so that limit also ends this wait.
-        The losers are the branches that had not ended when another branch won.
         """
         while self.losers.are_working and self.lease.phase is not Phase.LEFT:
             self._leave_lost_race()
             await self.lease.scheduler.sleep(CHECK_SECONDS)
-
-    def warn_of_cancelled(self) -> None:
-        """Warn of each cancelled step whose thread still runs, or has succeeded anyway."""
-        for text in self.losers.take_warnings():
-            self.warn(text)
 
     @property
     def is_working(self) -> bool:
@@ -289,90 +293,94 @@ class Run:
                 for step in steps[1:]:
                     await self._store([step], [])
                 return
-            if not steps or steps[0].failed_try is not None:
+            if not steps or steps[0].kind not in (STEP, CHILDREN):
                 raise
             self.ledger.withdraw(steps[0])
             self._refused[steps[0].number] = error
         del self.ledger.unsent[: len(steps)]
 
-    async def begin(
-        self, name: str, kind: str, former_name: str | None, role: Role = Role.PLAIN
-    ) -> Try:
+    async def begin(self, name: str, kind: str, former_name: str | None) -> Ask:
         """Note that the task asks for a step. The caller must call `perform` next."""
         await self.check()
-        step = self.ledger.begin(name, kind, former_name, role, self.scopes.asker())
+        lacks_context = self._lacks_context
+        if lacks_context:
+            await self._rule_out_races(name)
+        within = _running.get()
+        step = self.ledger.begin(name, kind, former_name, within, lacks_context=lacks_context)
         # Only asyncio has groups of steps that are asked for together: each run asks for all steps
         # of one `gather` before any of these steps begins. Threads give no such guarantee.
-        if self.is_strict and self.is_in_loop:
+        if self.is_in_loop:
             step.group = self.ledger.group_of(step)
-        step.handles = self.ledger.handled()
-        stack = self._stack_of(step.asker)
-        step.stack = self._stacks.setdefault(stack, stack)
         return step
 
-    def _stack_of(self, asker: Asker) -> call_stacks.CallStack:
-        """Return the asker's call stack, after the stack of the code that started the asker.
+    async def _rule_out_races(self, name: str) -> None:
+        """Refuse a step of a thread without context if that thread might work for a branch.
 
-        Only the decisions about strict tasks need call stacks, so other tasks get an empty stack.
+        Nothing would stop such a thread when its branch loses. Losers get some time to end first.
         """
-        if not self.is_strict:
-            return ()
-        return self.scopes.starter_of(asker) + call_stacks.current()
+        for _ in range(math.ceil(REPLAY_LAG_SECONDS / CHECK_SECONDS)):
+            if not (running := list(self.threaded_branches)):
+                return
+            if not all(it.has_lost for it in running):
+                break
+            await self.let_losers_end()
+            await self.lease.scheduler.sleep(CHECK_SECONDS)
+        text = (
+            f"a thread asks for {name!r} while a function of job.race or job.timeout runs, and may "
+            "belong to that function. Give the thread the context of the code that starts it, as "
+            "in pool.submit(contextvars.copy_context().run, function)"
+        )
+        self._decline(Objection(text, is_in_step=True))
 
-    def _hand_over(self, _pool: object, submit: Submit, work: Work) -> Future[Any]:
-        """Submit work to a thread pool. The work stays inside the caller's step and race branch."""
-
-        def follow() -> Any:
-            with scopes.following(scope):
-                return work()
-
-        self._has_used_pool = True
-        step = self.scopes.enclosing_step
-        stack = self._stack_of(self.scopes.asker())
-        scope = Scope(step, is_pooled=True, stack=stack)
-        branch = branches.current.get()
-        context = contextvars.copy_context()
-        future = submit(functools.partial(context.run, follow) if branch else follow)
-        if step:
-            self.losers.add_future(future, step)
-        return future
-
-    async def perform(
-        self, step: Try, produce: Callable[[Try], Awaitable[BaseException | None]]
-    ) -> Ending:
-        """Return the stored outcome of a step, or else call `produce` to get a new outcome."""
+    async def perform(self, step: Ask, produce: Produce, rule: Retries | None = None) -> Ending:
+        """Return the stored outcome of a step, or else call `produce` for each of its tries."""
         stored = step.outcome
-        value = None
+        step.attempts = rule.attempts if rule else 1
+        value = error = None
         try:
-            error = await (self._replay(step, stored) if stored else produce(step))
-            if error is None and step.outcome:
-                is_in_step = self.is_strict and _is_in_function(step)
-                value, error = self._read(step.outcome, is_in_step=is_in_step)
+            if stored:
+                error = await self._replay(step, stored)
+            while step.outcome is None:
+                if step.is_resumed and rule:
+                    await self._pause(step, rule.pause_after(step.tries))
+                error = await produce(step)
+            if error is None:
+                value, error = self._read(step.outcome, is_in_step=step.within is not None)
         except BaseException as raised:
             error = raised
             if not stored and isinstance(error, asyncio.CancelledError):
                 self._note_cancellation(step, error)
-        self.losers.forget(step)
-        # A wait that has timed out counts as ended, like a step with a result. So the task can't
-        # use its name again, although the wait raises `TimeoutError`.
-        has_ended = step.outcome is not None and step.outcome.failed_try is None
-        self.ledger.end(step, None if has_ended else error)
+        self.ledger.end(step, error)
         if isinstance(error, JobInterrupted) and self.lease.phase >= Phase.INTERRUPTED:
             await self._interrupt()
         return Ending(value, error)
 
-    def _note_cancellation(self, step: Try, error: asyncio.CancelledError) -> None:
-        if branches.has_lost() or self.lease.phase is Phase.LEFT:
+    async def _pause(self, step: Ask, seconds: float) -> None:
+        """Wait for the next try of a step. The job may leave its worker, unless a step encloses it.
+
+        Leaving would make the function of the outer step run again.
+        """
+        scheduler = self.lease.scheduler
+        # After an error in `gather`, the other inner steps of the failed try go on.
+        while any(it.is_inside(step) for it in list(self.ledger.open)):
+            await self.check()
+            await scheduler.sleep(CHECK_SECONDS)
+        self.ledger.free_names(self.ledger.parts_of(step))
+        if step.within is None and seconds:
+            await self._wait(step, Wait(step.name, PAUSE, seconds))
             return
-        # Track the step's threads even if the run is already interrupted: the task may have
-        # cancelled the step and returned before the cancellation reached the step.
-        self.losers.cancel(step)
-        if self.lease.phase < Phase.INTERRUPTED:
-            # If the step has just got a result that the task has not seen, later runs replay this
-            # cancellation instead of that result.
+        while seconds > 0 and self.lease.has_real_time:
+            await self.check()
+            await scheduler.sleep(min(seconds, CHECK_SECONDS))
+            seconds -= CHECK_SECONDS
+
+    def _note_cancellation(self, step: Ask, error: asyncio.CancelledError) -> None:
+        # If the step has just got an outcome that the task has not seen, later runs replay this
+        # cancellation instead.
+        if not branches.has_lost() and self.lease.phase < Phase.INTERRUPTED:
             self.ledger.add(step, error, next(self.ledger.numbers))
 
-    async def _replay(self, step: Try, stored: Step) -> BaseException | None:
+    async def _replay(self, step: Ask, stored: Step) -> BaseException | None:
         scheduler = self.lease.scheduler
         if stored.kind == CANCELLATION:
             # An earlier run cancelled this step, for example by `asyncio.timeout`. The task sees
@@ -419,13 +427,11 @@ class Run:
         if misfit is not None:
             texts.append(f"{what} no longer fits the class {misfit.__concoord_class__}")
         for text in texts:
-            if self.is_strict:
-                self._decline(Objection(text, is_in_step))
-            self.warn(text)
+            self._decline(Objection(text, is_in_step))
         return Ending((outcome.note, value) if outcome.kind == ANY_SIGNAL else value)
 
-    async def work(self, step: Try, function: Callable[[], Any]) -> BaseException | None:
-        """Produce the outcome of a step by calling its function."""
+    async def work(self, step: Ask, function: Callable[[], Any]) -> BaseException | None:
+        """Make one try of a step by calling its function."""
         # Register the step before `admit`. The step's race may end right after `admit`, and the job
         # must then wait for this step.
         self.losers.steps.add(step)
@@ -439,11 +445,11 @@ class Run:
             self._working.discard(step)
             self.losers.steps.discard(step)
 
-    async def admit(self, step: Try) -> None:
+    async def admit(self, step: Ask) -> None:
         """Wait until a new step may begin. Interrupt the task instead if the run must not go on."""
         lease = self.lease
         await self._prepare(step)
-        if self.is_strict and not self._has_read_ahead:
+        if not self._has_read_ahead:
             # Before the first new step, decode the stored results of inner steps. If one no longer
             # fits the code, the job is declined before the function of its outer step runs again.
             self._has_read_ahead = True
@@ -451,36 +457,47 @@ class Run:
                 self._read(each, is_in_step=False)
         while lease.is_in_doubt() and lease.phase is Phase.WORKING:
             await lease.scheduler.sleep(CHECK_SECONDS)
-        if lease.phase is Phase.STOPPING and not self.is_in_step:
+        if lease.phase is Phase.STOPPING and not self._may_be_in_step:
             lease.enter(Phase.INTERRUPTED)
-        # Set this before `check`. Another thread may end the attempt right after `check`, and
-        # `attempt_end` must then know that this step may have an effect.
-        step.has_begun = lease.phase < Phase.INTERRUPTED and not branches.has_lost()
         await self.check()
+        step.has_begun = True
 
     async def conclude(
-        self, step: Try, ending: bytes | BaseException, given_up: Mapping[str, int]
+        self, step: Ask, ending: bytes | BaseException, given_up: Mapping[str, int]
     ) -> BaseException | None:
-        """Record how a new step has ended, and store a result. Return the step's exception, if any.
+        """Store how a try has ended, and return its exception, if any.
 
-        For a race, `given_up` has the name and the `Try.nth` of each step that the losers left
-        unfinished.
+        The step gets no outcome if another try follows. For a race, `given_up` has the name and the
+        `Ask.nth` of each step that the losers left unfinished.
         """
         scheduler = self.lease.scheduler
-        if not isinstance(ending, bytes) and self.ledger.is_full:
-            self.warn(f"the job has no room for the failure of {step.name!r}, which may run again")
-        outcome = self.ledger.add(step, ending, next(self.ledger.numbers))
+        outcome = None
+        if not isinstance(ending, bytes) and self.objection:
+            raise self.lease.interruption()  # the function has only reacted to the objection
+        if isinstance(ending, bytes) or not self._note_failed_try(step, ending):
+            outcome = self.ledger.add(step, ending, next(self.ledger.numbers))
         for name, nth in given_up.items():
             self.ledger.give_up(name, nth)
+        if outcome is None:
+            await self.flush()
+            return None
         with scheduler.ticket(outcome.number) as ticket:
-            if isinstance(ending, bytes):
-                await self.flush()
-                if error := self._refused.pop(outcome.number, None):
-                    self.ledger.add(step, ending := error, outcome.number)
+            await self.flush()
+            if error := self._refused.pop(outcome.number, None):
+                self.ledger.add(step, ending := error, outcome.number)
             await scheduler.turn(ticket)
         return None if isinstance(ending, bytes) else ending
 
-    def leave_behind(self, race: Race) -> list[Try]:
+    def _note_failed_try(self, step: Ask, error: BaseException) -> bool:
+        """Count a failed try and return True, unless its failure is final."""
+        if not retries.prepare_next(self.ledger, step, error):
+            return False
+        text = "%r: try %d of the step %r has failed"
+        log.warning(text, self.lease, step.tries + 1, step.name, exc_info=error)
+        self.ledger.add_failed_try(step, error)
+        return True
+
+    def leave_behind(self, race: Race) -> list[Ask]:
         """Stop waiting for the unfinished steps in a race that is over, and return these steps."""
         tries = list(self.ledger.open)
         left = [it for it in tries if it.branch and set(it.branch.lineage) & set(race.branches)]
@@ -490,16 +507,18 @@ class Run:
             self._waiting.pop(each, None)
         return left
 
-    async def _call(self, step: Try, function: Callable[[], Any]) -> bytes | BaseException:
+    async def _call(self, step: Ask, function: Callable[[], Any]) -> bytes | BaseException:
         outer = _running.set(step)
         started = time.monotonic()
         try:
-            with tracing.span(f"step {step.name}", "INTERNAL"), self.scopes.calling(step):
-                result = function()
+            with tracing.span(f"step {step.name}", "INTERNAL"):
+                result = self.threads.call(function) if step.lacks_context else function()
                 if self.is_in_loop:
                     if time.monotonic() - started > BLOCKING_SECONDS:
                         self.warn(f"{step.name!r} blocks the event loop: use asyncio.to_thread")
-                    result = await result if inspect.isawaitable(result) else result
+                    result = (
+                        await self.losers.watch(result) if inspect.isawaitable(result) else result
+                    )
             return encoded_result(f"the result of the step {step.name!r}", result)
         except (JobInterrupted, asyncio.CancelledError, GeneratorExit):
             raise
@@ -509,33 +528,34 @@ class Run:
             _running.reset(outer)
 
     async def _wait(
-        self, step: Try, wait: Wait, is_over: Callable[[], Awaitable[bool]] | None = None
+        self, step: Ask, wait: Wait, is_over: Callable[[], Awaitable[bool]] | None = None
     ) -> None:
         """Poll the queue until a sleep or a wait is over, or until the queue suspends the job."""
-        if outer := self._running_step():
-            text = f"{wait.name!r} waits inside the step {outer.name!r}, which then runs again"
-            # Release 2.2 noticed such a wait only in the step's own thread. So that its tasks keep
-            # working, a wait in another thread gives only a warning, except in a strict queue.
-            if _running.get() or self.ledger.strictness is Strictness.STRICT_QUEUE:
-                self.object_to(text)
-            else:
-                self.warn(text)
+        if outer := _running.get():
+            self.object_to(
+                f"{wait.name!r} waits inside the step {outer.name!r}, which then runs again"
+            )
         self._waiting[step] = wait
         try:
             await self._prepare(step)
             pause = min(POLL_SECONDS, (wait.seconds or math.inf) + CHECK_SECONDS)
             while not (is_over and await is_over()) and not await self._poll(step, wait):
-                self.warn_of_cancelled()
                 for _ in range(round(pause / CHECK_SECONDS)):
                     await self.lease.scheduler.sleep(CHECK_SECONDS)
+                    self._waited += CHECK_SECONDS
                     has_left = self.lease.phase >= Phase.INTERRUPTED or branches.has_lost()
                     if has_left or self._may_suspend():
                         break
+                else:
+                    # The running step may wait for this one in a pool, and no time would pass.
+                    is_stuck = not self.lease.has_real_time and self._working
+                    if is_stuck and wait.kind == PAUSE and step.lacks_context:
+                        return
                 pause = POLL_SECONDS
         finally:
             self._waiting.pop(step, None)
 
-    async def _poll(self, step: Try, wait: Wait) -> Step | None:
+    async def _poll(self, step: Ask, wait: Wait) -> Step | None:
         scheduler = self.lease.scheduler
         number = next(self.ledger.numbers)
         with scheduler.ticket(number) as ticket:
@@ -547,7 +567,7 @@ class Run:
         # So the ticket must be returned first.
         return await self._interrupt()
 
-    async def _ask_queue(self, step: Try, wait: Wait, number: int) -> Step | None:
+    async def _ask_queue(self, step: Ask, wait: Wait, number: int) -> Step | None:
         # This call may suspend the job. A new step needs the same lock in `flush`, so no step
         # begins during the call.
         async with self.lease.scheduler.lock:
@@ -557,19 +577,22 @@ class Run:
             others = [it for each, it in list(self._waiting.items()) if each is not step]
             is_optional = len(self.ledger.open) > 1
             marked = [it._replace(is_optional=is_optional) for it in (wait, *others)]
-            step.outcome = await self.lease.poll(marked, number, may_suspend=may_suspend)
-        return step.outcome
+            outcome = await self.lease.poll(marked, number, may_suspend=may_suspend)
+            if wait.kind != PAUSE:
+                step.outcome = outcome
+        return outcome
 
     def _may_suspend(self) -> bool:
         """Return whether the job may leave this worker, because all its parts only wait."""
         scheduler = self.lease.scheduler
         races = dict(self.races)
-        if self.losers.are_working or self.losers.cancelled:
+        if self.losers.are_working:
             return False
-        if self.is_in_step or not (races or self.is_in_loop):
-            return True
+        # Another thread or asyncio task may be on its way to a step whose pause is already over.
+        if self.ledger.unresumed and self._waited < REPLAY_LAG_SECONDS:
+            return False
         waiting = set(self._waiting)
-        if self.ledger.unsent or self.ledger.open - waiting - set(races):
+        if self.ledger.unsent or set(self.ledger.open) - waiting - set(races):
             return False
         # A branch of a race may be running code between two steps. So each branch must be in a
         # wait.
@@ -578,16 +601,15 @@ class Run:
             return False
         return not isinstance(scheduler, LoopScheduler) or scheduler.is_awaited()
 
-    async def _prepare(self, step: Try) -> None:
+    async def _prepare(self, step: Ask) -> None:
         """Before a new step: finish the replay, report skipped steps, and store outcomes."""
-        await self.let_losers_end()
         await self._let_others_catch_up(step)
-        if self.ledger.unused and self.is_strict:
-            await self._give_up_lead(step)
+        if self.ledger.unused:
+            await self._give_up_lead()
             await self._let_others_catch_up(step)
         # This comes after the waits above, because a cancellation needs a few iterations of the
         # event loop to reach its step.
-        self.warn_of_cancelled()
+        await self.let_losers_end()
         self.ledger.begin_work(step)
         if unused := list(self.ledger.unused):
             self.ledger.unused.clear()
@@ -599,7 +621,7 @@ class Run:
             )
         await self.flush()
 
-    async def _let_others_catch_up(self, step: Try) -> None:
+    async def _let_others_catch_up(self, step: Ask) -> None:
         """Let other asyncio tasks and race branches replay their stored steps before a new step."""
         scheduler = self.lease.scheduler
         with scheduler.ticket(self.ledger.last_stored + 0.5) as ticket:
@@ -610,7 +632,7 @@ class Run:
                 await scheduler.sleep(CHECK_SECONDS / 10)
         self._leave_lost_race()
 
-    async def _give_up_lead(self, step: Try) -> None:
+    async def _give_up_lead(self) -> None:
         """Delay a new step while the task has not yet asked for all required stored steps.
 
         A replay is faster than the original run, because stored steps take no time. So one thread
@@ -618,26 +640,15 @@ class Run:
         task can reach the missing steps, or an `asyncio.timeout` can expire as it did in the
         earlier run.
         """
-        if self.is_in_loop:
-            lead = self.ledger.saved_seconds() * 1.1 + REPLAY_LAG_SECONDS
-        elif self._has_used_pool or not step.asker.is_owner:
-            lead = REPLAY_LAG_SECONDS
-        else:
-            return
+        lead = REPLAY_LAG_SECONDS + (self.ledger.saved_seconds() * 1.1 if self.is_in_loop else 0)
         most = min(LEAD_SECONDS_MAX, (self.time_limit or math.inf) / 2)
         for _ in range(math.ceil(min(lead, most) / CHECK_SECONDS)):
             if self.ledger.unused and self.lease.phase is Phase.WORKING:
                 await self.lease.scheduler.sleep(CHECK_SECONDS)
 
-    def object_to(self, text: str) -> None:
-        """Report code that may repeat an effect or lose a value. A strict task is interrupted.
-
-        Any other task gets a warning, and goes on.
-        """
-        if self.is_strict:
-            step = self._running_step()
-            self._decline(Objection(text, step is not None and step.kind == STEP))
-        self.warn(text)
+    def object_to(self, text: str) -> NoReturn:
+        """Interrupt the task, because its code may repeat an effect or lose a value."""
+        self._decline(Objection(text, self.is_in_step))
 
     def _decline(self, objection: Objection) -> NoReturn:
         self.objection = self.objection or objection
@@ -654,7 +665,7 @@ class Run:
             await self._interrupt()
 
     def _must_end(self) -> bool:
-        limit = Phase.LEFT if self.is_in_step and not self.objection else Phase.INTERRUPTED
+        limit = Phase.LEFT if self._may_be_in_step and not self.objection else Phase.INTERRUPTED
         return self.lease.phase >= limit
 
     def _leave_lost_race(self) -> None:
@@ -663,7 +674,8 @@ class Run:
 
     async def _interrupt(self) -> NoReturn:
         scheduler = self.lease.scheduler
-        if not self.is_in_step:
+        # A running step may be waiting for a thread without context.
+        if not self.is_in_step and not self._lacks_context:
             await self.let_steps_end()
         if isinstance(scheduler, LoopScheduler) and scheduler.is_in_child():
             # If only this child task raised, `asyncio.wait` would report the child as done, and the

@@ -1,16 +1,14 @@
 """Interrupts the threads that work for a job when the job's worker stops.
 
-These are the thread of the task, the threads of its race branches, and each thread of a
-`ThreadPoolExecutor` while it runs work that the job has submitted. `asyncio.to_thread` and Django's
-`sync_to_async` use such pools.
+These are the thread of the task, the threads of its race branches, each other thread while it runs
+the function of a step, and the threads of `asyncio.to_thread` in the worker's own event loop.
 
 Each thread gets `JobInterrupted` at its next line of Python. Python has no public way to raise an
 exception in another thread, so this module uses the C API through `ctypes`. A thread that is
-blocked outside of Python code can't be interrupted. If it belongs to a pool, it is abandoned (see
-`patches.py`), so that neither the pool nor the exit of the process waits for it.
+blocked outside of Python code can't be interrupted.
 """
 
-# ruff: noqa: SLF001 - the functions of this module use private methods of `StepThreads`
+# ruff: noqa: SLF001 - the functions of this module use private parts of `StepThreads`
 
 from __future__ import annotations
 
@@ -21,14 +19,10 @@ import threading
 import weakref
 from typing import TYPE_CHECKING, Any
 
-from concoord._jobs import patches
 from concoord.exception import JobInterrupted
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from concurrent.futures import Future, ThreadPoolExecutor
-
-    from concoord._jobs.patches import HandOver, Submit, Work
+    from collections.abc import Callable, Iterator
 
 _current: contextvars.ContextVar[StepThreads | None] = contextvars.ContextVar("of", default=None)
 
@@ -36,22 +30,16 @@ _current: contextvars.ContextVar[StepThreads | None] = contextvars.ContextVar("o
 class StepThreads:
     """The threads that work for one run, or for one part of a run, such as a branch of a race."""
 
-    def __init__(self, hand_over: HandOver) -> None:
-        """Start with no threads. Work that the job submits to a pool goes through `hand_over`."""
-        self._hand_over = hand_over
+    def __init__(self) -> None:
+        """Start with no threads."""
         self._parts: weakref.WeakSet[StepThreads] = weakref.WeakSet()
         self._lock = threading.RLock()
-        self._busy: dict[threading.Thread, ThreadPoolExecutor | None] = {}
-        """The threads that are working for the job now, each with its pool if it has one."""
-        self._submitted: weakref.WeakSet[Future[Any]] = weakref.WeakSet()
+        self._busy: set[threading.Thread] = set()
         self._is_ended = False
 
-    def new_part(self, hand_over: HandOver | None = None) -> StepThreads:
-        """Return a new group of threads.
-
-        Ending this group ends the new group, but not the reverse.
-        """
-        part = StepThreads(hand_over or self._hand_over)
+    def new_part(self) -> StepThreads:
+        """Return a new group of threads, which ends when this group does, or earlier."""
+        part = StepThreads()
         with self._lock:
             part._is_ended = self._is_ended
             self._parts.add(part)
@@ -59,32 +47,32 @@ class StepThreads:
 
     @contextlib.contextmanager
     def owning(self) -> Iterator[None]:
-        """During a block, add the work that the caller submits to pools to this group."""
+        """During a block, let `stoppable` and `for_other_thread` add threads to this group."""
         outer = _current.set(self)
         try:
             yield
         finally:
             _current.reset(outer)
 
+    def call(self, function: Callable[[], Any]) -> Any:
+        """Call a function. The calling thread belongs to this group meanwhile."""
+        with self._using_thread():
+            return function()
+
     def end(self) -> None:
-        """Interrupt the group's threads, and cancel its work that is still queued in pools."""
+        """Interrupt the group's threads."""
         with self._lock:
             if self._is_ended:
                 return
             self._is_ended = True
-            waiting = list(self._submitted)
-            for thread, pool in self._busy.items():
+            for thread in self._busy:
                 _raise_in(thread, JobInterrupted)
-                if pool is not None:
-                    patches.abandon(thread)
             parts = list(self._parts)
         for part in parts:
             part.end()
-        for future in waiting:
-            future.cancel()
 
     @contextlib.contextmanager
-    def _using_thread(self, pool: ThreadPoolExecutor | None) -> Iterator[None]:
+    def _using_thread(self) -> Iterator[None]:
         thread = threading.current_thread()
         if thread in self._busy:
             yield
@@ -93,47 +81,30 @@ class StepThreads:
             with self._lock:
                 if self._is_ended:
                     raise JobInterrupted("the worker has stopped")
-                self._busy[thread] = pool
+                self._busy.add(thread)
             yield
         finally:
             with self._lock:
-                self._busy.pop(thread, None)
+                self._busy.discard(thread)
                 if self._is_ended:
                     # The thread may run other work next, so withdraw an exception that is still
                     # pending.
                     _raise_in(thread, None)
-                    patches.take_back(thread)
-
-    def _submit(self, pool: ThreadPoolExecutor, submit: Submit, work: Work) -> Future[Any]:
-        def owned() -> Any:
-            with self.owning(), self._using_thread(pool):
-                return work()
-
-        # Libraries still submit work while they clean up after a cancellation. Let that work run
-        # untracked, instead of interrupting it.
-        if self._is_ended:
-            return submit(work)
-        future = self._hand_over(pool, submit, owned)
-        with self._lock:
-            self._submitted.add(future)
-        return future
 
 
 def stoppable() -> contextlib.AbstractContextManager[None]:
     """Return a context manager during which a stopping worker may interrupt the calling thread."""
     threads = _current.get()
-    return threads._using_thread(None) if threads else contextlib.nullcontext()
+    return threads._using_thread() if threads else contextlib.nullcontext()
 
 
-@functools.cache
-def watch_pools() -> None:
-    """From now on, track the work that jobs submit to thread pools. Other work is not affected."""
-    patches.patch_thread_pools(_find_hand_over)
-
-
-def _find_hand_over() -> HandOver | None:
+def for_other_thread(function: Callable[[], Any]) -> Callable[[], Any]:
+    """Return a form of `function` whose thread is interrupted with the caller's job, if any."""
     threads = _current.get()
-    return threads._submit if threads else None
+    # Libraries still start work while they clean up after a cancellation. Let that work run.
+    if threads is None or threads._is_ended:
+        return function
+    return functools.partial(threads.call, function)
 
 
 def _raise_in(thread: threading.Thread, error: type[BaseException] | None) -> None:

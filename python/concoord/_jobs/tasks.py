@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar, TypeVarTupl
 from concoord._base.duration import Duration, to_seconds
 from concoord._base.interface import signature_of
 from concoord._client import tracing
-from concoord._jobs.ledger import Strictness
+from concoord._jobs.retries import Retries
 from concoord._jobs.run import Run, current
 from concoord._jobs.values import encode_for_job
 from concoord.object._jobterms import (
@@ -56,7 +56,6 @@ class TaskOptions(TypedDict, total=False):
     time_limit: Duration | None
     concurrency: int | None
     per_key: int
-    strict_steps: bool
 
 
 class StartOptions(TypedDict, total=False):
@@ -88,12 +87,10 @@ class BaseTask:
         function: Callable[..., Any],
         name: str | None = None,
         per_key: int = 1,
-        *,
-        strict_steps: bool = False,
         **policy: Any,
     ) -> None:
         """Check the options. Programs get tasks from `Jobs.task`."""
-        self.function, self.strict_steps = function, strict_steps
+        self.function = function
         self.hooks = jobs._hooks  # noqa: SLF001 - of this module
         self.name: str = function.__name__ if name is None else name
         self.queue: str = jobs._client.name  # noqa: SLF001 - of this module
@@ -107,6 +104,9 @@ class BaseTask:
         check_number("per_key", per_key, 1, COUNT_MAX)
         check_policy(vars(self.policy))
         check_concurrency(self.policy.concurrency)
+        self._retries = Retries(
+            self.policy.max_attempts, self.policy.backoff, self.policy.max_backoff
+        )
         try:
             self.parameters.bind_partial(None)
         except TypeError:
@@ -129,13 +129,7 @@ class BaseTask:
 
     def _new_run(self, lease: JobLease) -> Run:
         """Prepare to run a job of this task."""
-        if self.strict_steps and self._jobs._strict_steps:  # noqa: SLF001 - of this module
-            strictness = Strictness.STRICT_QUEUE
-        elif self.strict_steps:
-            strictness = Strictness.STRICT_TASK
-        else:
-            strictness = Strictness.WARNING
-        return Run(lease, strictness, self.policy.time_limit)
+        return Run(lease, self._retries, self.policy.time_limit)
 
     def _start(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Start a job with the options that are among `kwargs`."""
@@ -164,8 +158,6 @@ class Registry:
     """The tasks of a proxy."""
 
     _client: Client
-    _strict_steps = False
-    """The default `strict_steps` of the queue's tasks. If true, strict tasks get `STRICT_QUEUE`."""
 
     @functools.cached_property
     def tasks(self) -> dict[str, BaseTask]:
@@ -208,8 +200,7 @@ class Registry:
     def _register(self, cls: type[BaseTask], function: Any, options: TaskOptions) -> Any:
         if function is None:
             return lambda decorated: self._register(cls, decorated, options)
-        with_default: TaskOptions = {"strict_steps": self._strict_steps, **options}
-        task = cls(self, function, **with_default)
+        task = cls(self, function, **options)
         if self.tasks.setdefault(task.name, task) is not task:
             message = f"there is a task {task.name!r} already: give this one another name="
             raise ValueError(message)

@@ -1,4 +1,4 @@
-"""The threads in which a worker runs tasks.
+"""The threads in which a worker runs tasks, and the work of `asyncio.to_thread`.
 
 They are daemon threads. The threads of a `ThreadPoolExecutor` would keep the process from exiting.
 """
@@ -8,16 +8,22 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import functools
 import os
 import queue
 import signal
 import threading
-from typing import TYPE_CHECKING
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import TYPE_CHECKING, Any
 
 from concoord._concoord import descendants_of_thread
+from concoord._jobs import step_threads
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+LOOP_THREADS_MAX = min(32, (os.cpu_count() or 1) + 4)
+"""As many threads as the default executor of asyncio has."""
 
 
 class Threads:
@@ -79,3 +85,45 @@ class Threads:
             self._busy.add(thread)
             work()
             self._busy.discard(thread)
+
+
+class LoopExecutor(ThreadPoolExecutor):
+    """The default executor of a worker's own event loop. A stopping worker interrupts its threads.
+
+    It uses nothing of its base class, which asyncio requires.
+    """
+
+    def __init__(self) -> None:
+        """Start no thread yet."""
+        super().__init__()
+        self._pending: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+        self._idle = threading.Semaphore(0)
+        self._count = 0
+
+    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
+        """Call a function in a thread, as a part of the caller's job."""
+        future: Future[Any] = Future()
+        call = step_threads.for_other_thread(functools.partial(fn, *args, **kwargs))
+
+        def work() -> None:
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result(call())
+                except BaseException as error:
+                    future.set_exception(error)
+
+        self._pending.put(work)
+        if not self._idle.acquire(blocking=False) and self._count < LOOP_THREADS_MAX:
+            threading.Thread(target=self._serve, name="concoord-loop", daemon=True).start()
+            self._count += 1
+        return future
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Let each thread end once it is idle, and wait for none."""
+        for _ in range(self._count):
+            self._pending.put(None)
+
+    def _serve(self) -> None:
+        for work in iter(self._pending.get, None):
+            work()
+            self._idle.release()

@@ -27,11 +27,11 @@ from typing import TYPE_CHECKING, Any
 from concoord._base.duration import Duration, to_seconds
 from concoord._client.background import send_in_background
 from concoord._client.loop_calls import call
-from concoord._jobs import django_connections, execution, step_threads
+from concoord._jobs import django_connections, execution
 from concoord._jobs.lease import PASSING, RETRY_SECONDS, JobLease, Phase, log
 from concoord._jobs.scheduler import LoopScheduler
 from concoord._jobs.shared_stores import SharedStores
-from concoord._jobs.threads import Threads
+from concoord._jobs.threads import LoopExecutor, Threads
 from concoord.exception import AccessDeniedError, ClosedError, ConcoordError, NoSuchMethodError
 from concoord.object._jobterms import COUNT_MAX, check_number, time_limit
 
@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator
 
     from concoord._jobs.run import Run
+    from concoord._jobs.step_threads import StepThreads
     from concoord._jobs.tasks import BaseTask, Registry
 
 CONCURRENCY = 10
@@ -86,9 +87,8 @@ class Worker:
         self._has_room = asyncio.Event()
         self._stopped: futures.Future[BaseException | None] = futures.Future()
         self._ends_processes = False
-        self._overdue: weakref.WeakSet[step_threads.StepThreads] = weakref.WeakSet()
+        self._overdue: weakref.WeakSet[StepThreads] = weakref.WeakSet()
         """The threads of the runs that were cut off, and of the losers of races."""
-        step_threads.watch_pools()
 
     def stop(self, error: BaseException | None = None) -> None:
         """Make `run` return, or raise `error`. A second call ends the grace period. Thread-safe."""
@@ -244,9 +244,15 @@ class Worker:
     async def _watch_forever(self) -> None:
         while True:
             earlier = set(self._running.values())
+            suspended = {it for it in earlier if it.lease.is_suspended and not it.is_in_loop}
             await asyncio.sleep(WATCH_SECONDS)
             if any(it.blocked_by for it in self._running.values()):
                 self._has_room.set()
+            for work, run in self._running.items():
+                # The task may wait forever for a thread of its own that `JobInterrupted` has ended.
+                if run in suspended:
+                    self._cut_off(run)
+                    work.cancel()
             runs = earlier.intersection(self._running.values())
             if not runs:
                 continue
@@ -335,6 +341,12 @@ async def _work_in_loop(task: BaseTask, run: Run) -> None:
     await django_connections.with_own_thread(execution.in_loop(task, run))
 
 
+def _run_in_own_loop(work: Coroutine[Any, Any, None]) -> None:
+    with asyncio.Runner() as runner:
+        runner.get_loop().set_default_executor(LoopExecutor())
+        runner.run(work)
+
+
 def run_until_signal(jobs: Registry, concurrency: int, grace: Duration) -> None:
     """Run a worker until the proxy is closed, or, in the main thread, until SIGTERM or SIGINT."""
     is_main = threading.current_thread() is threading.main_thread()
@@ -358,7 +370,7 @@ def run_until_signal(jobs: Registry, concurrency: int, grace: Duration) -> None:
         await worker.run()
 
     try:
-        asyncio.run(run())
+        _run_in_own_loop(run())
     finally:
         restore()
 
@@ -370,7 +382,7 @@ def in_thread(jobs: Registry, concurrency: int, grace: Duration) -> Iterator[Non
 
     def run() -> None:
         try:
-            asyncio.run(logged(worker))
+            _run_in_own_loop(logged(worker))
         except Exception as error:
             errors.append(error)
 

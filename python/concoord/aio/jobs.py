@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from typing import Unpack
 
     from concoord._base.duration import Duration
-    from concoord._client.session import Session
     from concoord._jobs.tasks import Positional, StartOptions, TaskOptions, Ts
 
 __all__ = ["AsyncJob", "Handle", "Job", "Jobs", "Task"]
@@ -146,20 +145,6 @@ class Jobs(
     """
 
     _class = JOBS
-
-    def __init__(
-        self,
-        bootstrap: str = "",
-        timeout: Duration = 60,
-        name: str = "",
-        session: Session | Proxy | None = None,
-        *,
-        strict_steps: bool = False,
-        **arguments: Any,
-    ) -> None:
-        """Take the arguments of any proxy. `strict_steps` is the default for its tasks."""
-        super().__init__(bootstrap, timeout, name, session, **arguments)
-        self._strict_steps = strict_steps
 
     def connect_to(self, bootstrap: str) -> None:
         """Use another cluster from now on, such as that of a test. The tasks stay."""

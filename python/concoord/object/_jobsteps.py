@@ -15,8 +15,11 @@ import concoord
 from concoord.exception import TooLargeError
 from concoord.object._jobterms import (
     ANY_SIGNAL,
+    BEGINNING,
     CHILDREN,
     JOB_BYTES_MAX,
+    PAUSE,
+    RETRY,
     SIGNAL,
     SLEEP,
     STEP_BYTES,
@@ -41,6 +44,9 @@ Ending = tuple[int, float, str | None]
 
 class Steps:
     """A part of `StoredJob`. The timer of a wait calls its method `_pass`."""
+
+    followed: tuple[int, str] = -1, ""
+    """The number of the last failure after which a step has begun, and the name of that step."""
 
     def __init__(self) -> None:
         """Begin with nothing."""
@@ -79,7 +85,13 @@ class Steps:
         return Step(*self.outcomes[key][2:]) if key in self.outcomes else None
 
     def add(self, step: Step, attempt: int) -> None:
-        """Store an outcome. The first result stays, but a cancellation may overtake a failure."""
+        """Store an outcome. The first result stays, but a later failure replaces an earlier one."""
+        if step.kind == BEGINNING:
+            if step.number > self.followed[0]:
+                self.followed = step.number, step.name
+            return
+        if step.failed_try is not None and (old := self.get(step.key)) and old.number > step.number:
+            return
         if step.name in self.waits:
             self._drop_wait(step.name)
         if step.failed_try is not None:
@@ -105,18 +117,33 @@ class Steps:
             self.failures -= step.failed_try is not None
         return step
 
-    def failed_tries(self) -> list[tuple[str, int]]:
-        """Return the keys of the failures whose steps have not succeeded later."""
-        steps = [it for it in self.all() if not it.is_given_up and it.name not in self.outcomes]
-        return [(it.name, it.failed_try) for it in steps if it.failed_try is not None]
+    def last_attempt(self) -> int:
+        """Return the last attempt of the job that has stored an outcome, or 0."""
+        return max((it[1] for it in self.outcomes.values()), default=0)
 
-    def forget_failures(self, tries: list[tuple[str, int]]) -> None:
+    def failed(self) -> list[Step]:
+        """Return the failures and the failed tries of the steps that have not succeeded later."""
+        steps = (it for it in self.all() if it.failed_try is not None and not it.is_given_up)
+        return [it for it in steps if it.name not in self.outcomes]
+
+    def is_followed(self, failure: Step) -> bool:
+        """Return whether a step has begun since a failure, and so may have reacted to it."""
+        # Releases 2.2 to 2.4 have kept a failure only if the task had gone on after it.
+        return failure.kind != RETRY and (not failure.tries or failure.number <= self.followed[0])
+
+    def forget_failures(self, keys: list[StepKey]) -> None:
         """Let these steps run again. The task may then skip what has followed them."""
-        forgotten = [it.number for name, nth in tries if (it := self.discard((name, nth)))]
-        first = min(forgotten, default=math.inf)
+        forgotten = [it for key in keys if (it := self.discard(key))]
+        first = min((it.number for it in forgotten if it.kind != RETRY), default=math.inf)
+        last = -1
         for ended, attempt, *fields in self.outcomes.values() if forgotten else ():
-            if (step := Step(*fields)).number > first:
+            step = Step(*fields)
+            last = max(last, step.number)
+            if step.number > first:
                 self.write(step._replace(is_optional=True), ended, attempt)
+        if forgotten:
+            # The next run may give the numbers after `last` to new failures.
+            self.followed = min(self.followed[0], last), self.followed[1]
 
     def add_signal(self, name: str, value: bytes) -> bool:
         """Store a signal. Return False if it is not the first one, or its wait is over."""
@@ -147,7 +174,7 @@ class Steps:
         due = timer = None
         if wait.seconds is not None:
             due = time.time() + wait.seconds
-            if wait.kind == SLEEP:
+            if wait.kind in (SLEEP, PAUSE):
                 timer = concoord.call_at(due, "_pass", wait.name)
             else:  # an outage does not count, since nobody could send the signal
                 timer = concoord.call_later(wait.seconds, "_pass", wait.name)
@@ -175,8 +202,11 @@ class Steps:
         return min(endings)[1:] if endings else None
 
     def end_wait(self, name: str, signal: str | None, number: int, attempt: int) -> None:
-        """Turn a wait into an outcome. The worker does that for children, with their results."""
-        if self.waits[name]["kind"] == CHILDREN:
+        """Turn a wait into an outcome.
+
+        A pause and a wait for children stay until the worker stores how their step has ended.
+        """
+        if self.waits[name]["kind"] in (CHILDREN, PAUSE):
             return
         wait, now = self._pop_wait(name), time.time()
         value = None if signal is None else self.values[SIGNAL, signal]

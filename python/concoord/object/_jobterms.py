@@ -17,9 +17,18 @@ STATES = (READY, RUNNING, SLEEPING, WAITING, *FINISHED)
 FAILED, LOST, TIMED_OUT = "failed", "lost", "timed_out"
 """The ends of a run that use up an attempt."""
 
-SLEEP, SIGNAL, ANY_SIGNAL, CHILDREN = WAIT_KINDS = "sleep", "signal", "signals", "jobs"
+SLEEP, SIGNAL, ANY_SIGNAL, CHILDREN = "sleep", "signal", "signals", "jobs"
 STEP, FAILURE, CANCELLATION = "step", "failure", "cancellation"
 """The kinds of outcomes."""
+
+RETRY = "retry"
+"""The kind of a `Step` that counts failed tries. No task sees it, and a failure replaces it."""
+
+PAUSE = "pause"
+"""The wait between two tries of a step. It has the name of that step, and leaves no outcome."""
+
+BEGINNING = "beginning"
+"""The kind of a `Step` that only says: this step begins after the failures up to this number."""
 
 TRUSTED, SUSPECT, APART = "trusted", "suspect", "apart"
 """A job whose worker has died is suspect. After a second death, or before its last attempt, it runs
@@ -107,9 +116,11 @@ class Step(NamedTuple):
     """Whether a run may begin a new step before it has asked for this one."""
     former_name: str | None = None
     failed_try: int | None = None
-    """A task may use the name of a failed step again. These tries count from 0."""
+    """How often the task had used this name before, as it may after a failure."""
     note: str | None = None
     """The text of a failure, or the name of a signal."""
+    tries: int = 0
+    """How many tries of a step have failed. It is 0 in the failures of releases 2.2 to 2.4."""
 
     @property
     def key(self) -> StepKey:
@@ -128,7 +139,8 @@ class Step(NamedTuple):
         check_number("seconds", self.seconds)
         if self.failed_try is not None:
             check_number("failed_try", self.failed_try, 0, 1 << 53)
-        if self.kind not in (STEP, CHILDREN, FAILURE, CANCELLATION):
+            check_number("tries", self.tries, 0, 1 << 53)
+        if self.kind not in (STEP, CHILDREN, FAILURE, CANCELLATION, RETRY, BEGINNING):
             raise ValueError(f"{self.kind!r:.100} is no kind of step")
         if type(self.result) is not bytes or type(self.is_optional) is not bool:
             raise TypeError("the result of a step must be bytes, and is_optional a bool")
@@ -156,9 +168,9 @@ class Wait(NamedTuple):
         check_number("the number of signals", len(self.signals), 0, SIGNALS_MAX)
         for signal in self.signals:
             check_name("the name of a signal", signal)
-        if self.seconds is not None or self.kind == SLEEP:
+        if self.seconds is not None or self.kind in (SLEEP, PAUSE):
             check_number("seconds", self.seconds)
-        if self.kind not in WAIT_KINDS:
+        if self.kind not in (SLEEP, PAUSE, SIGNAL, ANY_SIGNAL, CHILDREN):
             raise ValueError(f"{self.kind!r:.100} is no kind of wait")
         return self._replace(is_optional=bool(self.is_optional))
 

@@ -36,6 +36,7 @@ from concoord.object._jobterms import (
     OF_TASK,
     PRIORITY_MAX,
     READY,
+    RETRY,
     RUNNING,
     STATES,
     STEPS_MAX,
@@ -159,12 +160,16 @@ class Jobs:
 
     @concoord.atomic
     def retry(self, id: str) -> bool:
-        """Run a dead or cancelled job again, with its stored steps. Return False for any other."""
+        """Run a dead or cancelled job again, with its stored steps. Return False for any other.
+
+        A failed step runs again if no step has begun since. If one has, and the job has died of
+        that failure, this method raises `RefusedError`.
+        """
         return self._move(_existing(id).retry())
 
     @concoord.atomic
     def retry_failed_steps(self, id: str) -> bool:
-        """Do `retry`, and let the steps whose failures are stored run again, too."""
+        """Do `retry`, and let all failed steps run again, whatever has followed them."""
         return self._move(_existing(id).retry_failed_steps())
 
     @concoord.atomic
@@ -344,7 +349,7 @@ class Jobs:
             if not (job := _held(id, token)):
                 return False
             job.warn(warnings)
-        return _store(id, token, steps)
+        return self._store(id, token, steps)
 
     @concoord.atomic
     def store_all(self, jobs: list[Any]) -> list[bool]:
@@ -353,7 +358,7 @@ class Jobs:
         Each has its id, its token, and either a list of steps or its result.
         """
         check_number("the number of jobs", len(jobs), 0, COUNT_MAX)
-        return [(self._finish if isinstance(it[2], bytes) else _store)(*it) for it in jobs]
+        return [(self._finish if isinstance(it[2], bytes) else self._store)(*it) for it in jobs]
 
     @concoord.atomic
     def poll(
@@ -406,16 +411,19 @@ class Jobs:
         traceback: str,
         is_fatal: bool,
         retried: list[Any] | None = None,
+        culprits: list[Any] | None = None,
     ) -> bool:
         """For workers: end an attempt with an error. Return False as `finish` does.
 
-        `retried` has the stored failures that have caused the error. Their steps will run again.
+        Both lists have keys of outcomes. `retried` has cancelled steps that must run again, and
+        `culprits` has the final failures that have caused the error.
         """
         if not isinstance(error, str) or not isinstance(traceback, str):
             message = "an error and its traceback must be texts"
             raise TypeError(message)
         job = _held(id, token)
-        move = job.fail(FAILED, error, traceback, is_fatal, retried or ()) if job else None
+        keys = retried or (), culprits or ()
+        move = job.fail(FAILED, error, traceback, is_fatal, *keys) if job else None
         return self._move(move, FAILED)
 
     @concoord.atomic
@@ -461,6 +469,18 @@ class Jobs:
                 f"whose names begin with {_name_of('')!r}"
             )
             raise RefusedError(message)
+
+    def _store(self, id: str, token: int, steps: list[Any]) -> bool:
+        # This is the most frequent call, so it saves the inner call of `_held`.
+        try:
+            for step in steps:
+                if not _job(id).store(token, *step):
+                    return False
+                if step[1] == RETRY:
+                    self.totals[FAILED] += 1
+        except QuotaError:  # the job was deleted, and can't be created
+            return False
+        return True
 
     def _finish(self, id: str, token: int, result: bytes) -> bool:
         job = _held(id, token)
@@ -648,14 +668,6 @@ def _existing(id: str) -> StoredJob:
 def _held(id: str, token: int) -> StoredJob | None:
     job = _job(id)
     return job if job.is_held(token) else None
-
-
-def _store(id: str, token: int, steps: list[Any]) -> bool:
-    # This is the most frequent call, so it saves the inner call of `_held`.
-    try:
-        return all(_job(id).store(token, *it) for it in steps)
-    except QuotaError:  # the job was deleted, and can't be created
-        return False
 
 
 def _outcome(id: str) -> Outcome:

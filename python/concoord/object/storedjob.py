@@ -18,7 +18,7 @@ import time
 from typing import Any
 
 import concoord
-from concoord.exception import NoSuchJobError, TooLargeError
+from concoord.exception import NoSuchJobError, RefusedError, TooLargeError
 from concoord.object import _migrations
 from concoord.object._jobsteps import Steps, preview
 from concoord.object._jobterms import (
@@ -34,7 +34,9 @@ from concoord.object._jobterms import (
     FINISHED,
     LOST,
     MISSED,
+    PAUSE,
     READY,
+    RETRY,
     RUNNING,
     SIGNAL,
     SLEEP,
@@ -50,6 +52,7 @@ from concoord.object._jobterms import (
     Move,
     Outcome,
     Step,
+    StepKey,
     Wait,
     check_name,
     check_number,
@@ -95,6 +98,8 @@ class StoredJob:
 
     origin: str | None = None
     """What has started the job, if that would start it again after a restore."""
+    culprits: tuple[StepKey, ...] = ()
+    """The stored failures that the task has raised in its last failed attempt."""
 
     def __init__(self) -> None:
         """Create a job that has not been started."""
@@ -169,6 +174,7 @@ class StoredJob:
             "per_key": None if self.key is None else self._per_key(),
             "token": token,
             "attempt": self.attempt,
+            "cut_off": self._count_cut_off(),
             "identity": self._identity(),
             "arguments": self.steps.value("arguments"),
             "outcomes": list(map(tuple, outcomes)),
@@ -188,7 +194,12 @@ class StoredJob:
         if self.state is None:
             concoord.remove_self()
         if is_held := self.is_held(token):
-            self.steps.add(Step(*fields).checked(), self.attempt)
+            step = Step(*fields).checked()
+            if step.kind == RETRY:
+                # Its result is a traceback, which would soon fill the job.
+                self._note_error(step.note or "", (step.result or b"").decode())
+                step = step._replace(result=b"")
+            self.steps.add(step, self.attempt)
         return is_held
 
     @concoord.internal
@@ -207,12 +218,14 @@ class StoredJob:
         names = [it.name for it in pending]
         first = steps.first_to_end(names)
         if first and first[0] == own:
+            if asked[0].kind == PAUSE:
+                return None, tuple(Step(own, PAUSE, None, number))
             steps.end_wait(*first, number, self.attempt)
         if first or pending != asked or not may_suspend:
             outcome = steps.get(own)
             return None, outcome and tuple(outcome)
         self._end_stay("suspended")
-        move = self._enter(SLEEPING if all(it.kind == SLEEP for it in asked) else WAITING)
+        move = self._enter(SLEEPING if all(it.kind in (SLEEP, PAUSE) for it in asked) else WAITING)
         self.awaited = tuple(names)
         self.due = min(filter(None, (steps.waits[it]["due"] for it in names)), default=None)
         return move, None
@@ -253,13 +266,21 @@ class StoredJob:
 
     @concoord.internal
     def fail(
-        self, outcome: str, error: str, traceback: str | None, is_fatal: bool, retried: Any = ()
+        self,
+        outcome: str,
+        error: str,
+        traceback: str | None,
+        is_fatal: bool,
+        retried: Any = (),
+        culprits: Any = (),
     ) -> Move:
-        """Use up an attempt. Forget the failures in `retried`."""
-        self.steps.forget_failures(retried)
-        self._end_stay(outcome).update(
-            error=error[:ERROR_CHARS_MAX], traceback=traceback and traceback[-TRACEBACK_CHARS_MAX:]
-        )
+        """Use up an attempt. `Jobs.fail` describes the parameters."""
+        self.steps.forget_failures([(name, nth) for name, nth in retried])
+        self.culprits = tuple((name, nth) for name, nth in culprits)
+        if outcome == FAILED and (advice := self._advice(is_any_meant=not (is_fatal or culprits))):
+            error = f"{error[: max(100, ERROR_CHARS_MAX - len(advice) - 3)]} ({advice})"
+        self._end_stay(outcome)
+        self._note_error(error, traceback)
         used = self.attempt - self.first_attempt + 1
         if is_fatal or used >= self.policy["max_attempts"]:
             return self._enter(DEAD)
@@ -305,9 +326,16 @@ class StoredJob:
 
     @concoord.internal
     def retry(self) -> Move | None:
-        """Give a dead or cancelled job all its attempts again. It keeps its steps."""
+        """Give a dead or cancelled job all its attempts again.
+
+        A failed step runs again, unless another step has begun since its failure.
+        """
         if self.state not in (DEAD, CANCELLED):
             return None
+        if self.state == DEAD and (advice := self._advice(is_any_meant=False)):
+            raise RefusedError(f"the job {self.id!r} would die again: {advice}")
+        steps = self.steps
+        steps.forget_failures([it.key for it in steps.failed() if not steps.is_followed(it)])
         # If the task has caught a time-out, its later steps may have had effects.
         if self.state == DEAD and (self._last_error() or "").startswith(MISSED):
             for last in [it for it in self.steps.all() if not it.is_given_up][-1:]:
@@ -321,7 +349,7 @@ class StoredJob:
     def retry_failed_steps(self) -> Move | None:
         """Do `retry`, and forget the failures of the steps that have no result."""
         if self.state in (DEAD, CANCELLED):
-            self.steps.forget_failures(self.steps.failed_tries())
+            self.steps.forget_failures([it.key for it in self.steps.failed()])
         return self.retry()
 
     @concoord.internal
@@ -512,12 +540,35 @@ class StoredJob:
         result = self.steps.value("result") if self.waiters else None
         return len(result or b"") * len(self.waiters) > REPLIES_BYTES_MAX
 
-    def _end_stay(self, outcome: str) -> dict[str, Any]:
+    def _count_cut_off(self) -> int:
+        """Count the attempts since the last outcome that ended without a word from their worker."""
+        if self.attempt == self.first_attempt:
+            return 0
+        first = max(self.first_attempt, self.steps.last_attempt())
+        stays = (it for it in self.attempts if it["attempt"] >= first)
+        return sum(it["outcome"] in (LOST, TIMED_OUT) for it in stays)
+
+    def _advice(self, *, is_any_meant: bool) -> str | None:
+        """Name a failure that `retry` keeps: any, or one of the `culprits`."""
+        for failure in filter(self.steps.is_followed, self.steps.failed()):
+            if is_any_meant or failure.key in self.culprits:
+                later = repr(self.steps.followed[1]) if failure.tries else "another step"
+                return (
+                    f"the failure of {failure.name!r} is final, since {later} has begun after it. "
+                    "To run the failed step again, retry with failed_steps=True or --failed-steps"
+                )
+        return None
+
+    def _note_error(self, error: str, traceback: str | None) -> None:
+        self.attempts[-1].update(
+            error=error[:ERROR_CHARS_MAX], traceback=traceback and traceback[-TRACEBACK_CHARS_MAX:]
+        )
+
+    def _end_stay(self, outcome: str) -> None:
         if outcome not in ("handed_back", "declined"):
             self.losses = self.losses + 1 if outcome == LOST else 0
             self.refusals, self.objection = 0, None
         self.attempts[-1].update(ended=time.time(), outcome=outcome)
-        return self.attempts[-1]
 
     def _present_objection(self) -> str | None:
         return None if self.state in (RUNNING, *FINISHED) else self.objection

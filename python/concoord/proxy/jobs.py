@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from typing import Unpack
 
     from concoord._base.duration import Duration
-    from concoord._client.session import Session
     from concoord._jobs.tasks import Positional, StartOptions, TaskOptions, Ts
 
 __all__ = ["AsyncJob", "Handle", "Job", "Jobs", "Task"]
@@ -200,26 +199,10 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
     after their last stored step.
 
     Each folder hosts the class `Jobs`. Add the class to a cluster with `concoord upgrade Jobs`.
+    The first call of the proxy connects, so a module can create the proxy while it is imported.
     """
 
     _class = JOBS
-
-    def __init__(
-        self,
-        bootstrap: str = "",
-        timeout: Duration = 60,
-        name: str = "",
-        session: Session | None = None,
-        *,
-        strict_steps: bool = False,
-        **arguments: Any,
-    ) -> None:
-        """Take the parameters of `Proxy`, and the default of `strict_steps` for the queue's tasks.
-
-        The first call connects, so a module can create the proxy while it is imported.
-        """
-        super().__init__(bootstrap, timeout, name, session, **arguments)
-        self._strict_steps = strict_steps
 
     def _new_client(self, bootstrap: str, timeout: float, name: str) -> Client:
         return Client.lazy(bootstrap, timeout, type(self), name)
@@ -253,10 +236,11 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
                 function is an `async def`.
             **options: Any of the following keywords.
             name: The name by which jobs refer to the task. The default is the name of the function.
-            max_attempts: The job is dead after this many exceptions, timeouts or deaths of its
-                worker. The default is 3.
-            backoff: The `Duration` before the second attempt, which doubles for each further
-                attempt. Each wait is a random part of that time, at least half. The default is one
+            max_attempts: How often each step tries its function. The job is also dead after this
+                many exceptions outside of steps, time limits or deaths of its worker. The default
+                is 3.
+            backoff: The `Duration` before the second try or attempt, which doubles for each further
+                one. Each wait is a random part of that time, at least half. The default is one
                 second.
             max_backoff: The limit of that doubling. The default is one hour.
             time_limit: How long the job may stay on a worker between its sleeps. By default, there
@@ -265,11 +249,6 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
                 default, there is no limit.
             per_key: How many jobs of the task with the same `key` may run at once. The default is
                 1.
-            strict_steps: Whether to keep a job from taking two different branches. With this
-                option, a failed step does not run again once a step that depends on the failure has
-                begun, such as a refund in an `except` block. And a run that has skipped a stored
-                step begins no new step. The default is the `strict_steps` of the queue. If the
-                queue is strict, the next item of a loop makes a failure final, too.
 
         Returns:
             A `Task`. With only options, a decorator that returns a `Task`.

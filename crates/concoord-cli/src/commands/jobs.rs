@@ -92,7 +92,7 @@ struct Selection {
 struct Retry {
     #[command(flatten)]
     targets: Targets,
-    /// Also run the steps again whose failures are stored; a job may then take another way
+    /// Also run a failed step again after which another step has begun, such as a refund
     #[arg(long)]
     failed_steps: bool,
 }
@@ -242,13 +242,20 @@ fn change(queues: &Queues, to: &Targets, change: Change, as_json: bool) -> Resul
     }
     let (mut results, mut failure) = (Vec::new(), None);
     for id in &ids {
-        let refusal = match queues.change(queue, method, id)? {
-            Some(true) => None,
-            Some(false) => Some(Failure::new(
-                Exit::Refused,
-                format!("{} is not {done}: {reason}", escape::line(id)),
-            )),
-            None => Some(no_job(queue, id)),
+        let refused = |reason: &str| {
+            let message = format!("{} is not {done}: {}", escape::line(id), escape::line(reason));
+            Some(Failure::new(Exit::Refused, message))
+        };
+        let refusal = match queues.change(queue, method, id) {
+            Ok(true) => None,
+            Ok(false) => refused(reason),
+            Err(Error::Raised(exception)) if exception.name == "NoSuchJobError" => {
+                Some(no_job(queue, id))
+            }
+            Err(Error::Raised(exception)) if exception.name == "RefusedError" => refused(
+                exception.args.first().map(to_json).unwrap_or_default().as_str().unwrap_or(reason),
+            ),
+            Err(error) => return Err(error.into()),
         };
         results.push(json!({ "id": id, done: refusal.is_none() }));
         match refusal.map(|refusal| failure.replace(refusal)) {
@@ -270,14 +277,13 @@ impl Queues {
         Ok(to_json(&call(&self.client, object(queue), method, arguments, self.timeout)?))
     }
 
-    /// Returns whether a method has changed a job; `None` if there is no such job.
-    fn change(&self, queue: &str, method: &str, id: &str) -> Result<Option<bool>, Error> {
+    /// Returns whether a method has changed a job.
+    fn change(&self, queue: &str, method: &str, id: &str) -> Result<bool, Error> {
         let arguments = Arguments { positional: vec![id.into()], keyword: vec![] };
         let options = CallOptions { object: Some(object(queue)), ..CallOptions::default() };
-        match self.client.call_as(&options, method, &arguments, self.timeout, &mut || false) {
-            Err(Error::Raised(exception)) if exception.name == "NoSuchJobError" => Ok(None),
-            changed => Ok(Some(changed? == Value::Bool(true))),
-        }
+        let reply =
+            self.client.call_as(&options, method, &arguments, self.timeout, &mut || false)?;
+        Ok(reply == Value::Bool(true))
     }
 
     /// Returns the names of the queues that the token may read.
