@@ -65,6 +65,7 @@ def test_jobs_are_listed_by_state_have_a_time_line_and_can_be_retried_and_cancel
             "charge.*→ 'receipt for bob'",
             "sleep grace",
             r"Attempt 1 resumed.*failed on .*ConnectionError: <b>mail</b> is down\\u202e",
+            "failure mail.*ConnectionError",
         ]
         expect(rows(timeline)).to_have_text([re.compile(text) for text in texts])
         charge, grace = (timeline.locator(".bar").nth(at).bounding_box() for at in (1, 2))

@@ -502,7 +502,7 @@ def test_logged_start_passes_the_limit_as_its_release_did(monkeypatch, version, 
     monkeypatch.setattr(start, "hosted_class", Mock())
     monkeypatch.setattr(rules, "current", version)
     concoord.start_job("", "task", key="key", **given)
-    options = queue.start.call_args.kwargs
+    options = (queue.start_for if version.links_jobs else queue.start).call_args.kwargs
     assert {name: it for name, it in options.items() if name == "per_key"} == passed
 
 

@@ -410,7 +410,9 @@ impl Runner {
         if is_erasure {
             self.new_cascades.add_erased(key);
         }
-        if !references::children(py, &self.objects, key, OnRemove::Cascade, 1)?.is_empty() {
+        if !references::children(py, &self.objects, key, OnRemove::Cascade, 1)?.is_empty()
+            || (is_erasure && !references::started_jobs(py, &self.objects, key, 1)?.is_empty())
+        {
             self.begin_cascade(key, is_erasure);
         }
         if object.has_waits() {

@@ -21,7 +21,7 @@ const OUTCOMES = {
 };
 
 /** The kinds of steps that are no waits. */
-const LOOKS = { step: "good", failure: "bad", cancellation: "muted" };
+const LOOKS = { step: "good", retry: "warn", failure: "bad", cancellation: "muted" };
 
 export function timeline({ state, created, changed, steps, attempts }) {
   const isOver = ["done", "dead", "cancelled"].includes(state);

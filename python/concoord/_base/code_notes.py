@@ -28,6 +28,9 @@ RUN_MIGRATIONS = f"{_FOLDER}run_migrations.py"
 INDEX_ENTRIES = f"{_FOLDER}index_entries.py"
 """Marks code whose indexes keep `None`. See `_host/old_versions/version5_indexes.py`."""
 
+RENAMED_CLASSES = f"{_FOLDER}renamed_classes.py"
+"""The former names of the hosted classes. See `_host/runtime/starters.py`."""
+
 FINDINGS = f"{_FOLDER}findings.py"
 """What a comparison with the installed code has found. `next_code.rs` takes this note out."""
 

@@ -142,6 +142,8 @@ class Rules:
     """A duration that is given as text is read by the same parser as in the commands."""
     obeys_failed_removing_hooks: bool = _since(6)
     """Any failure of `__concoord_removing__` keeps the object, unless its removal is forced."""
+    links_jobs: bool = _since(6)
+    """A job knows the object that has started it, and `start_job` has the option `on_failure`."""
     refuses_unknown_timers: bool = _since(6)
     """Setting a timer raises `AttributeError` if the object lacks the method."""
     compares_constructors: bool = _since(6)

@@ -35,6 +35,7 @@ from concoord._host.runtime import (
     search_plans,
     search_results,
     sorted_dict,
+    starters,
     timers,
 )
 from concoord._host.runtime.determinism import Apart, draws
@@ -400,6 +401,10 @@ class Host:
             f"an object of {class_name} with over 100 ancestors was removed during an erasure. If "
             "it is a descendant of the erased object, erase it and its children by their names"
         )
+
+    def starter_keys(self, class_name: str, name: str) -> list[str]:
+        """Return the values by which an index finds the jobs that an object has started."""
+        return starters.keys(class_name, name)
 
     def warning_signs(self) -> set[str]:
         """Return a live set that is non-empty whenever there may be warnings for the caller.

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+import functools
 from typing import Any
 
 from concoord._base import rules
 from concoord._base.duration import Duration, to_seconds
 from concoord._base.ready_made import JOBS
 from concoord._concoord import encode
-from concoord._host.runtime import origins
+from concoord._host.runtime import origins, starters
 from concoord._host.runtime.functions import get, hosted_class
 from concoord._jobs.values import encode_for_job
 
 _NOT_GIVEN: Any = object()
-"""The default of `per_key`.
+"""The default of two options, for which logged calls must tell None from no value.
 
-Below cluster version 4, it means 1, while None is passed to the queue.
+Below cluster version 4, a missing `per_key` means 1, while None is passed to the queue. Below
+version 6, `on_failure` is an argument of the task.
 """
 
 
@@ -29,6 +31,7 @@ def start_job(
     priority: int = 0,
     key: str | None = None,
     per_key: int | None = _NOT_GIVEN,
+    on_failure: str | None = _NOT_GIVEN,
     **kwargs: Any,
 ) -> str:
     """Start a job as part of the running atomic method.
@@ -43,7 +46,7 @@ def start_job(
     'cart-ada'
 
     If the method raises an exception, the job was never started. So the job exists exactly if the
-    changes of the method do.
+    changes of the method do. Erasing the object also erases the job, once the job has ended.
 
     Args:
         queue: The name of the queue.
@@ -54,6 +57,9 @@ def start_job(
         priority: Ready jobs with a greater priority run first.
         key: At most `per_key` jobs of the task with this key run at once.
         per_key: That limit for this job. The default is the `per_key` of the task.
+        on_failure: The name of a method of the current object. A timer calls that method once when
+            the job becomes dead or is cancelled, unless the object no longer exists. If the method
+            has a parameter, it gets the id of the job.
         **kwargs: The keyword arguments of the task.
 
     Returns:
@@ -63,8 +69,12 @@ def start_job(
         RuntimeError: The running method is not atomic, or the cluster lacks the class `Jobs`. Add
             that class with `concoord upgrade Jobs`.
         ValueError: A job with this id exists, and belongs to another task.
+        AttributeError: The object lacks the method `on_failure`.
     """
-    jobs = get(hosted_class(JOBS, "concoord.start_job"), queue)
+    if on_failure is not _NOT_GIVEN and not rules.current.links_jobs:
+        kwargs["on_failure"] = on_failure
+    queue_class = hosted_class(JOBS, "concoord.start_job")
+    jobs = get(queue_class, queue)
     if rules.current.limits_encoding:
         encoded = encode_for_job("the arguments", (args, kwargs))
     else:
@@ -77,5 +87,13 @@ def start_job(
         options["per_key"] = per_key
     if origin := origins.of_job(queue, task, id, encoded):
         options["kwargs"] = {"origin": origin}
-    started: str = jobs.start(task, **options, encoded=encoded)
+    start = jobs.start
+    if rules.current.links_jobs:
+        clean_up = None
+        if on_failure is not _NOT_GIVEN and on_failure is not None:
+            clean_up = tuple(starters.current_clean_up(on_failure))
+        # The stored class of an earlier release lacks this method, until the leader renews it.
+        if clean_up or hasattr(queue_class, "start_for"):
+            start = functools.partial(jobs.start_for, starters.current_key(), clean_up)
+    started: str = start(task, **options, encoded=encoded)
     return started

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from concoord._host.check.program import Program
 
 TIMERS = r"concoord\.(call_later | call_at)"
-NOT_IN_KEYS = "delay", "priority", "key", "per_key"
+NOT_IN_KEYS = "delay", "priority", "key", "per_key", "on_failure"
 
 
 def unstable_jobs(program: Program) -> Iterator[tuple[ast.AST, str]]:

@@ -124,25 +124,15 @@ class Jobs:
         have the `trace` that the job continues, and an `origin`. Jobs with the same origin have the
         same step keys, so one that is started again after a restore repeats no payment.
         """
-        id = uuid.uuid4().hex if id is None else id
-        _check_start(task, delay, priority, key, per_key)
-        limit = per_key or (1 if key is None else OF_TASK)
-        if task not in self.tasks and len(self.tasks) >= TASKS_MAX:
-            message = f"a queue may have jobs of at most {TASKS_MAX} tasks"
-            raise ValueError(message)
-        if not isinstance(args, list | tuple | None) or not isinstance(kwargs, dict | None):
-            message = "args must be a list, and kwargs a dict"
-            raise TypeError(message)
-        fields = {"id": id, "task": task, "priority": priority, "key": key, "per_key": limit}
-        fields["arguments"] = _encoded(encoded, (args or (), kwargs or {}))
-        fields["queue_name"] = concoord.object_name()
-        if encoded is not None and kwargs and isinstance(kwargs.get("trace"), str):
-            fields["trace"] = kwargs["trace"][:TRACE_CHARS_MAX]
-        if encoded is not None and kwargs and isinstance(kwargs.get("origin"), str):
-            fields["origin"] = kwargs["origin"][:ORIGIN_CHARS_MAX]
-        queue = concoord.get(type(self), concoord.object_name())
-        self._move(_job(id).start(queue, self.totals["started"], delay, fields), "started")
-        return id
+        return self._start({}, task, args, kwargs, id, delay, priority, key, per_key, encoded)
+
+    @concoord.internal
+    @concoord.atomic
+    def start_for(
+        self, starter: str, clean_up: tuple[Any, ...] | None, task: str, **options: Any
+    ) -> str:
+        """Do `start` for `concoord.start_job`. No client may choose these attributes of the job."""
+        return self._start({"starter": starter, "clean_up": clean_up}, task, **options)
 
     @concoord.atomic
     def signal(
@@ -469,6 +459,39 @@ class Jobs:
                 f"whose names begin with {_name_of('')!r}"
             )
             raise RefusedError(message)
+
+    def _start(
+        self,
+        links: dict[str, Any],
+        task: str,
+        args: list[Any] | None = None,
+        kwargs: dict[str, Any] | None = None,
+        id: str | None = None,
+        delay: float = 0,
+        priority: int = 0,
+        key: str | None = None,
+        per_key: int | None = None,
+        encoded: bytes | None = None,
+    ) -> str:
+        id = uuid.uuid4().hex if id is None else id
+        _check_start(task, delay, priority, key, per_key)
+        limit = per_key or (1 if key is None else OF_TASK)
+        if task not in self.tasks and len(self.tasks) >= TASKS_MAX:
+            message = f"a queue may have jobs of at most {TASKS_MAX} tasks"
+            raise ValueError(message)
+        if not isinstance(args, list | tuple | None) or not isinstance(kwargs, dict | None):
+            message = "args must be a list, and kwargs a dict"
+            raise TypeError(message)
+        fields = {"id": id, "task": task, "priority": priority, "key": key, "per_key": limit}
+        fields["arguments"] = _encoded(encoded, (args or (), kwargs or {}))
+        fields["queue_name"] = concoord.object_name()
+        if encoded is not None and kwargs and isinstance(kwargs.get("trace"), str):
+            fields["trace"] = kwargs["trace"][:TRACE_CHARS_MAX]
+        if encoded is not None and kwargs and isinstance(kwargs.get("origin"), str):
+            fields["origin"] = kwargs["origin"][:ORIGIN_CHARS_MAX]
+        queue = concoord.get(type(self), concoord.object_name())
+        self._move(_job(id).start(queue, self.totals["started"], delay, fields | links), "started")
+        return id
 
     def _store(self, id: str, token: int, steps: list[Any]) -> bool:
         # This is the most frequent call, so it saves the inner call of `_held`.

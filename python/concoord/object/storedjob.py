@@ -18,6 +18,7 @@ import time
 from typing import Any
 
 import concoord
+from concoord._host.runtime import starters
 from concoord.exception import NoSuchJobError, RefusedError, TooLargeError
 from concoord.object import _migrations
 from concoord.object._jobsteps import Steps, preview
@@ -95,7 +96,15 @@ class StoredJob:
 
     # This leaves out a job that has not been started.
     by_state = concoord.Index("queue_name", "state", "order", keep_none=False)
+    # The worker uses this index, and the method `_erase`, when it erases a starter.
+    by_starter = concoord.Index("starter")
 
+    starter: str | None = None
+    """Identifies the object whose method has started the job, until that object is erased."""
+    clean_up: tuple[str, str, str, bool] | None = None
+    """The method of that object that `on_failure` has named, until the job has called it."""
+    is_erased = False
+    """Whether that object was erased, so that the job is erased when it ends."""
     origin: str | None = None
     """What has started the job, if that would start it again after a restore."""
     culprits: tuple[StepKey, ...] = ()
@@ -357,7 +366,7 @@ class StoredJob:
         """Remove the job if it has finished."""
         if self.state not in FINISHED:
             return None
-        concoord.remove_self()
+        self._remove()
         return self.place(), None
 
     @concoord.internal
@@ -430,6 +439,10 @@ class StoredJob:
             self.queue.end_waits(list(self.waiters), error)
             self._tell_parents()
             self._report((self.place(), None))
+            if self.state not in FINISHED:
+                self._clean_up()
+            if self.is_erased:
+                starters.erase_self()
 
     @concoord.atomic
     def _wake(self) -> None:
@@ -460,9 +473,30 @@ class StoredJob:
         self._report((self.place(), None))
 
     @concoord.atomic
+    def _erase(self) -> None:
+        """Erase the job now if it has finished, and otherwise when it ends."""
+        self.starter = self.clean_up = None
+        self.is_erased = True
+        if self.state in FINISHED:
+            self._remove()
+            self._report((self.place(), None))
+
+    @concoord.atomic
     def _end_wait(self, command: Any) -> None:
         del self.waiters[command]
         self.queue.end_waits([command], self.outcome())
+
+    def _remove(self) -> None:
+        (starters.erase_self if self.is_erased else concoord.remove_self)()
+
+    def _clean_up(self) -> None:
+        """Let the starter call its `on_failure`, unless it has done so before a retry."""
+        fields, self.clean_up = self.clean_up, None
+        try:
+            if fields:
+                starters.clean_up(fields, self.id)
+        except Exception as error:  # the job must end even if the starter can't be loaded
+            self.warn([f"on_failure was not called: {error}"])
 
     def _report(self, move: Move | None, outcome: str | None = None) -> None:
         if move is not None:
@@ -495,6 +529,8 @@ class StoredJob:
     def _enter(self, state: str, seconds: float | None = None, timer: str = "") -> Move:
         """Change the state. After `seconds` in it, call the method `timer`."""
         before = self.place()
+        if state in FINISHED and self.is_erased:
+            seconds, timer = 0, "_erase"
         for number in self.timers:
             concoord.cancel_later(number)
         self.state, self.changed = state, time.time()
@@ -506,6 +542,8 @@ class StoredJob:
         if state in FINISHED:
             self.steps.drop_waits()
             self._tell_parents()
+        if state in (DEAD, CANCELLED):
+            self._clean_up()
         if state in FINISHED and self.waiters:
             outcome = (state, None, None) if self._is_large() else self.outcome()
             self.queue.end_waits(list(self.waiters), outcome)

@@ -8,15 +8,17 @@
 //! cascade is stored in the header of the parent's class, and the steps that fire timers continue
 //! it. The descendants of a child are removed before the next child, so few cascades are unfinished
 //! at a time.
+//!
+//! The cascade of an erasure also reaches the jobs that methods of the parent have started.
 
 use pyo3::prelude::*;
-use pyo3::types::PyString;
+use pyo3::types::{PyString, PyTuple};
 
 use super::timer_calls;
 use crate::base::classes::{Key, REMOVING_HOOK};
 use crate::calls::methods;
 use crate::objects::headers::Cascade;
-use crate::objects::references::{self, OnRemove};
+use crate::objects::references::{self, Child, OnRemove};
 use crate::runner::Runner;
 use crate::runner::duties::Kind;
 use crate::runner::steps::{self, Seed};
@@ -29,6 +31,9 @@ const REMOVED_MAX: usize = 250;
 /// A child whose class has the hook `__concoord_removing__` counts as this many objects towards
 /// [`REMOVED_MAX`].
 const HOOK_WEIGHT: usize = 10;
+
+/// The method of a job that erases the job, at once or when it ends.
+const ERASE_JOB: &str = "_erase";
 
 /// Runs cascades (removals of the children of removed objects) during one step, and counts how many
 /// more objects that step may remove.
@@ -90,8 +95,12 @@ impl<'a, 'py> Cascades<'a, 'py> {
         let mut has_begun = cascade.has_begun;
         loop {
             let count = self.left.max(1);
-            let children =
+            let mut children =
                 references::children(self.py, objects, parent, OnRemove::Cascade, count)?;
+            let are_jobs = children.is_empty() && cascade.is_erasure;
+            if are_jobs {
+                children = references::started_jobs(self.py, objects, parent, count)?;
+            }
             let may_have_descendants = is_root && has_begun && self.left == 0;
             if children.is_empty() && !may_have_descendants {
                 headers.end_cascade(parent);
@@ -107,12 +116,29 @@ impl<'a, 'py> Cascades<'a, 'py> {
                 // The hook of an earlier child may have removed this child, or given it another
                 // parent.
                 if self.left > 0 && child.is_listed(objects) {
-                    self.remove(&child.key, cascade.is_erasure)?;
+                    if are_jobs {
+                        self.erase_job(&child)?;
+                    } else {
+                        self.remove(&child.key, cascade.is_erasure)?;
+                    }
                     headers.change_cascade(&child.key, |it| it.root = Some(root.clone()));
                     self.begin_new()?;
                 }
             }
         }
+    }
+
+    /// Tells a job that its starter is erased. A job that can't take note of that is erased at once.
+    fn erase_job(&mut self, job: &Child<'_>) -> PyResult<()> {
+        let Self { py, runner, .. } = *self;
+        self.left = self.left.saturating_sub(HOOK_WEIGHT);
+        steps::reseed(py, runner, &Seed::Removal(&job.key))?;
+        timer_calls::call_hook(runner, &job.key, ERASE_JOB, PyTuple::empty(py), None)?;
+        if job.is_listed(runner.objects()) {
+            self.remove(&job.key, true)?;
+            runner.new_cascades().add_erased(&job.key);
+        }
+        Ok(())
     }
 
     fn remove(&mut self, child: &Key, is_erasure: bool) -> PyResult<()> {

@@ -156,6 +156,10 @@ impl Running {
         Target::new(&self.runner, cls, name)?.remove()
     }
 
+    fn enter<'py>(&self, cls: &Any<'py>, name: &Any<'py>, function: &Any<'py>) -> PyResult<()> {
+        Target::new(&self.runner, cls, name)?.enter(function)
+    }
+
     fn create<'py>(
         &self,
         cls: &Any<'py>,
@@ -193,6 +197,12 @@ impl Running {
 
     fn remove_self(&self, py: Python<'_>) -> PyResult<()> {
         let frame = self.changing("remove_self")?;
+        self.runner.remove_later(py, &frame.key)
+    }
+
+    fn erase_self(&self, py: Python<'_>) -> PyResult<()> {
+        let frame = self.changing("erase_self")?;
+        self.runner.new_cascades().add_erased(&frame.key);
         self.runner.remove_later(py, &frame.key)
     }
 

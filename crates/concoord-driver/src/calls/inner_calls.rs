@@ -144,6 +144,27 @@ impl<'a, 'py> Target<'a, 'py> {
         runner.remove(py, key)
     }
 
+    /// Calls `function` while the object is the current one, so that it can set a timer there. Does
+    /// nothing if the object does not exist.
+    pub(super) fn enter(&self, function: &Any<'py>) -> PyResult<()> {
+        let py = self.name.py();
+        let Self { runner, key, .. } = self;
+        if self.outer.changed().is_none() {
+            return runtime_error("a read-only method can't set a timer");
+        }
+        if !runner.objects().exists(key) {
+            return Ok(());
+        }
+        runner.count_use(py, key)?;
+        let unit =
+            Unit { method: "call_later", ..Unit::new(py, Kind::Upkeep, key, Access::Change) };
+        runner.run(py, unit, |frame, _| {
+            undo::prepare(py, runner, frame.changed().expect("the runner has loaded it"))?;
+            function.call0()
+        })?;
+        Ok(())
+    }
+
     fn read(&self, kind: Kind, method: &Method, arguments: Arguments<'py>) -> PyResult<Any<'py>> {
         let py = self.name.py();
         let runner = self.runner;

@@ -28,6 +28,10 @@ const PAGE_KEYS: usize = 1024;
 /// of that parent, and so on.
 const ANCESTORS_MAX: usize = 100;
 
+/// The ready-made class of jobs, and its index of the objects that have started them.
+const JOB_CLASS: &str = "concoord.object.storedjob.StoredJob";
+const JOBS_BY_STARTER: &str = "by_starter";
+
 /// An object that refers to a parent, with the index entry that holds this reference.
 pub(crate) struct Child<'a> {
     pub(crate) key: Key,
@@ -172,14 +176,53 @@ pub(crate) fn children<'a>(
     let mut found = Vec::new();
     for class in &objects.classes().by_name {
         for index in class.indexes.iter().filter(|it| refers_to(it, &parent.class, rule)) {
-            for first in index.python.keys_for_name(py, &parent.name)? {
-                let prefix = keys::index_entry(&index.name, &first, "");
-                for entry in objects.records().keys(&class.name, &prefix, b"", count - found.len())
-                {
-                    let key = Key::new(class, keys::split_entry(index, &entry).name);
-                    found.push(Child { key, index, entry });
-                }
+            found.extend(listed_under(
+                py,
+                objects,
+                class,
+                index,
+                &parent.name,
+                count - found.len(),
+            )?);
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the first `count` jobs that methods of `starter` have started, and that no erasure has
+/// reached. Unlike children, these jobs neither need their starter nor go with its plain removal.
+pub(crate) fn started_jobs<'a>(
+    py: Python<'_>,
+    objects: &'a Objects,
+    starter: &Key,
+    count: usize,
+) -> PyResult<Vec<Child<'a>>> {
+    let mut found = Vec::new();
+    for class in objects.classes().by_name.iter().filter(|it| it.name == JOB_CLASS) {
+        for index in class.indexes.iter().filter(|it| it.name == JOBS_BY_STARTER) {
+            for value in objects.host().starter_keys(py, &starter.class.name, &starter.name)? {
+                found.extend(listed_under(py, objects, class, index, &value, count - found.len())?);
             }
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the first `count` objects whose first value in an index stands for `name`.
+fn listed_under<'a>(
+    py: Python<'_>,
+    objects: &Objects,
+    class: &Arc<Class>,
+    index: &'a Index,
+    name: &str,
+    count: usize,
+) -> PyResult<Vec<Child<'a>>> {
+    let mut found = Vec::new();
+    for first in index.python.keys_for_name(py, name)? {
+        let prefix = keys::index_entry(&index.name, &first, "");
+        for entry in objects.records().keys(&class.name, &prefix, b"", count - found.len()) {
+            let key = Key::new(class, keys::split_entry(index, &entry).name);
+            found.push(Child { key, index, entry });
         }
     }
     Ok(found)

@@ -81,6 +81,7 @@ python_class! {
         fn warn_of_removal(class: &str, error: &Any<'py>);
         fn warn_of_late_erasure(classes: Vec<&str>);
         fn warn_of_distant_erasure(class: &str);
+        fn starter_keys(class: &str, name: &str) -> Vec<String>;
         fn warning_signs() -> Py<PySet>;
         fn take_warnings() -> Vec<String>;
         fn fit_arguments(class: &str, method: &str, args: &Bound<'py, PyTuple>, kwargs: Option<&Bound<'py, PyDict>>) -> Arguments<'py>;

@@ -12,8 +12,8 @@ pub(crate) struct NewCascades(Exclusive<State>);
 struct State {
     /// The removed objects whose children the step has yet to remove.
     parents: Vec<Key>,
-    /// The objects that were removed as descendants of an object that is being erased. The replica
-    /// must erase them too.
+    /// The objects that were removed as descendants of an object that is being erased, or as
+    /// jobs of an erased object. The replica must erase them too.
     erased: Vec<Key>,
 }
 
@@ -26,7 +26,7 @@ impl NewCascades {
         self.0.with(|state| std::mem::take(&mut state.parents))
     }
 
-    pub(super) fn add_erased(&self, key: &Key) {
+    pub(crate) fn add_erased(&self, key: &Key) {
         self.0.with(|state| state.erased.push(key.clone()));
     }
 

@@ -35,7 +35,7 @@ from concoord._host.code.lazy_imports import LazyImports
 from concoord._host.code.load import LoadError, add_current_folder, load_class
 from concoord._host.code.references import protect_parents, resolve
 from concoord._host.old_versions import version5_indexes
-from concoord._host.runtime import determinism, sorted_dict
+from concoord._host.runtime import determinism, sorted_dict, starters
 from concoord._host.runtime.atomic_classes import is_atomic_class
 from concoord._host.runtime.determinism import Code
 from concoord._host.runtime.functions import call_atomically, mark_atomic_class, without_atomic
@@ -361,6 +361,7 @@ class Classes(dict[str, HostedClass]):
         renames.install(importer.sources)
         if installed is not None and sources is None:
             self._write_notes(installed, importer.sources)
+        starters.install(importer.sources)
         compared = {
             file: it for file, it in importer.sources.items() if not code_notes.is_note(file)
         }
@@ -445,6 +446,7 @@ class Classes(dict[str, HostedClass]):
         absent_classes.store(sources, {name: it.absent for name, it in self.items() if it.absent})
         classes = {name: None if it.absent else it.cls for name, it in self.items()}
         conflicts = known_migrations.carry_over(installed, classes, sources)
+        code_notes.write(sources, code_notes.RENAMED_CLASSES, installed.former_names(self))
         dropped = []
         for name, hosted in self.items():
             dropped += installed.dropped_constraints(name, hosted.key_readers)

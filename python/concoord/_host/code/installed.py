@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, NamedTuple, NotRequired, TypedDict
 from concoord._base import code_notes
 
 if TYPE_CHECKING:
+    from collections.abc import Container
+
     from concoord._host.code.index_keys import KeyReader
 
 OPTION = "--installed="
@@ -58,6 +60,12 @@ class Installed(NamedTuple):
         """Return the installed name of a class of the new code, or `None` if the class is new."""
         before = next((old for old, new in self.renamed.items() if new == name), name)
         return before if before in self.methods else None
+
+    def former_names(self, names: Container[str]) -> dict[str, str]:
+        """Map each former name of a class of the new code, which has these `names`, to its name."""
+        earlier = code_notes.read(self.sources, code_notes.RENAMED_CLASSES)
+        renamed = {old: self.renamed.get(new, new) for old, new in earlier.items()} | self.renamed
+        return {old: new for old, new in renamed.items() if new in names and old not in names}
 
     def dropped_constraints(self, name: str, readers: list[KeyReader]) -> list[str]:
         """Return a warning for each unique index and each reference that a class no longer has."""

@@ -1,0 +1,82 @@
+"""Links a job to its *starter*: the object whose method has called `concoord.start_job`.
+
+A job names the class of its starter as a text, so that no job keeps an upgrade from removing that
+class. A note of the code tells which classes have had other names.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+from typing import NamedTuple
+
+from concoord._base import code_notes
+from concoord._host.runtime import scope, timers
+from concoord._host.runtime.functions import hosted_class, running_for
+
+_renamed: dict[str, str] = {}
+"""The present name of each hosted class that was renamed, by its former names."""
+
+
+class CleanUp(NamedTuple):
+    """The method that `on_failure` names. A job stores these fields as a plain tuple."""
+
+    class_name: str
+    name: str
+    method: str
+    takes_id: bool
+
+
+def install(sources: dict[str, bytes]) -> None:
+    """Learn the former names of the classes from the code that is being loaded."""
+    global _renamed
+    _renamed = code_notes.read(sources, code_notes.RENAMED_CLASSES)
+
+
+def current_key() -> str:
+    """Return the value by which an index finds the jobs of the current object."""
+    return _key(scope.current.class_name, scope.current.name)
+
+
+def keys(class_name: str, name: str) -> list[str]:
+    """Return each value that `current_key` may have returned for an object."""
+    former = sorted(old for old, new in _renamed.items() if new == class_name)
+    return [_key(it, name) for it in (class_name, *former)]
+
+
+def current_clean_up(method: object) -> CleanUp:
+    """Describe a method of the current object, or raise an error if no job could call it."""
+    if not isinstance(method, str):
+        raise TypeError("on_failure needs the name of a method, as a str")
+    class_name = scope.current.class_name
+    cls = hosted_class(class_name, "concoord.start_job")
+    if not inspect.isfunction(function := getattr(cls, method, None)):
+        raise AttributeError(f"{class_name} has no method {method!r:.200}")
+    is_static = isinstance(inspect.getattr_static(cls, method), staticmethod)
+    for takes_id in True, False:
+        try:
+            inspect.signature(function).bind(*[None] * (takes_id + (not is_static)))
+        except TypeError:
+            continue
+        return CleanUp(class_name, scope.current.name, method, takes_id)
+    raise TypeError(f"on_failure passes only the id of the job, but {method!r} needs more")
+
+
+def clean_up(fields: tuple[str, str, str, bool], job: str) -> None:
+    """Set a timer in the starter that calls its method, unless that object no longer exists."""
+    class_name, name, method, takes_id = fields
+    running = running_for("concoord.start_job")
+    cls = running.hosted_class(_renamed.get(class_name, class_name))
+    if cls is None:
+        raise LookupError(f"the cluster has no class {class_name}")
+    args = (job,) if takes_id else ()
+    running.enter(cls, name, lambda: timers.add_timer(running.clock_ms, method, args, {}))
+
+
+def erase_self() -> None:
+    """Do `concoord.remove_self`, and erase the history and the events of the object, too."""
+    running_for("concoord.remove_self").erase_self()
+
+
+def _key(class_name: str, name: str) -> str:
+    return hashlib.sha256(f"{class_name}/{name}".encode()).hexdigest()[:32]
