@@ -47,7 +47,11 @@ def test_jobs_are_listed_by_state_have_a_time_line_and_can_be_retried_and_cancel
             invoice.start("eve", id=f"later-{number}", delay=3 * 86_400)
         page.goto(f"/#token={api.token}")
         page.locator("#pages").get_by_role("link", name="Jobs").click()
+        jobs.start("bill", id="misspelt")
+        expect(rows(page)).to_contain_text("no worker for bill")
         page.get_by_role("link", name="billing").click()
+        page.get_by_role("link", name="ready 1").click()
+        expect(rows(page)).to_contain_text("no worker has this task")
 
         page.get_by_role("link", name="sleeping 26").click()
         expect(rows(page)).to_have_count(25)

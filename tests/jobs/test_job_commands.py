@@ -232,6 +232,27 @@ def test_retry_forgets_stored_failures_only_if_it_is_asked_to(cluster, run):
         handle.delete()
 
 
+def test_jobs_that_no_worker_serves_are_pointed_out(cluster, run):
+    with Jobs(cluster.address, name="mail") as jobs, Jobs(cluster.address, name="post") as misspelt:
+        jobs.task(name="send")(lambda job: None)
+        misspelt.start("send")
+        for name, task in ("later", "send"), ("misspelt", "sent"), ("cancelled", "sent"):
+            jobs.start(task, id=name, delay=3600)
+        jobs.handle("cancelled").cancel()
+        with jobs.worker():
+            until(jobs.workers)
+            assert [
+                it for it in run().stderr.splitlines() if re.search('"(mail|post)" has', it)
+            ] == [
+                'no worker of the queue "mail" has the task "sent" (unfinished jobs: 1)',
+                'no worker of the queue "post" has the task "send" (unfinished jobs: 1)',
+            ]
+            (row,) = (it for it in run("list", "mail").stdout.splitlines() if "no worker" in it)
+            assert re.search(r"misspelt +sent +sleeping \(no worker\)", row)
+            assert "none of this queue has the task" in run("show", "mail", "misspelt").stdout
+        assert jobs.counts()["unserved"] == {"send": 1, "sent": 1}
+
+
 def test_queue_is_paused_and_resumed_and_lists_its_workers(cluster, run):
     with filled(cluster, "paused") as jobs, jobs.worker():
         assert run("pause", "paused").stdout == "paused is paused\n"

@@ -355,6 +355,9 @@ def test_ready_job_says_what_it_waits_for(jobs):
 
     for name, key in ("ab", "bob"), ("a", "bob"), ("c", None):
         jobs.start("task", id=name, key=key)
+    assert waits_for("a") == "a worker: none of this queue has the task 'task'"
+    jobs._call("take", "busy", {"task": vars(Policy())}, 1, 0)
+    jobs._call("hand_back", "busy", [])
     assert waits_for("a") == "a slot of the key 'bob', held by 'ab'"
     assert waits_for("ab") == waits_for("c") == "a worker: no idle one has the task 'task'"
     is_released = threading.Event()

@@ -6,7 +6,7 @@ import { $, element, show } from "./dom.js";
 import { number, relative } from "./format.js";
 import { poll, read } from "./gateway.js";
 import { actionOf, ask, CLASS, stateBadge, STATES } from "./job.js";
-import { empty, link, muted, needs, pageHeading, Panel, table } from "./widgets.js";
+import { badge, empty, link, muted, needs, pageHeading, Panel, table } from "./widgets.js";
 
 const PAGE_ROWS = 25;
 const QUEUES_MAX = 50;
@@ -110,15 +110,17 @@ export function jobsPage({ queue, state, task, after }, signal) {
 function queuesPage(signal) {
   const panel = new Panel(null);
   const row = async ({ name }) => {
-    const { states, ready_since: since } = await ask(name, "counts", {}, signal);
+    const { states, unserved = {}, ready_since: since } = await ask(name, "counts", {}, signal);
     const cell = (state) =>
       element(
         "td",
         {},
         states[state] ? link(address("jobs", { queue: name, state }), number(states[state])) : muted(0),
       );
+    const tasks = Object.keys(unserved);
+    const warning = tasks.length > 0 && [" ", badge("warn", "no worker"), muted(" for ", tasks.join(", "))];
     const cells = [
-      element("td", {}, link(address("jobs", { queue: name }), nameOf(name))),
+      element("td", {}, link(address("jobs", { queue: name }), nameOf(name)), warning),
       Object.keys(STATES).map(cell),
     ];
     return element("tr", { key: name }, cells, element("td.muted", {}, since && relative(since)));
@@ -139,8 +141,9 @@ function queuesPage(signal) {
   return [pageHeading([], "Jobs"), panel.node];
 }
 
-function noteOf({ state, worker, due, error }) {
+function noteOf({ state, worker, due, error, unserved }) {
   const parts = [
+    unserved && badge("warn", "no worker has this task"),
     state === "running" && worker,
     due && muted(STATES[state].due, " ", relative(due)),
     state !== "done" && error && element("code.bad", {}, error),

@@ -81,7 +81,8 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
         Returns:
             A dict. `states` and `tasks` count the stored jobs, and `totals` has the counts of all
             time. `paused` tells whether the queue is paused, and `ready_since` shows the longest
-            wait among the next jobs of the tasks.
+            wait among the next jobs of the tasks. `unserved` counts the unfinished jobs of each
+            task that no worker has.
         """
         return cast("Data", self._call("counts"))
 

@@ -203,7 +203,10 @@ class Jobs:
 
     @concoord.readonly
     def counts(self) -> dict[str, Any]:
-        """Return the numbers of jobs by state and by task, and of all that have ever ended."""
+        """Return the numbers of jobs by state and by task, and of all that have ever ended.
+
+        `unserved` has the number of unfinished jobs for each task that no worker has.
+        """
         states = {it: sum(counts.get(it, 0) for counts in self.tasks.values()) for it in STATES}
         lines = self.lines.lengths.items()
         firsts = [job for task, lanes in lines for job in self.lines.first(task, list(lanes), 1)]
@@ -211,6 +214,7 @@ class Jobs:
         return {
             "states": states,
             "tasks": self.tasks,
+            "unserved": self._unserved(),
             "totals": self.totals,
             "ready_since": since,
             "keep": self.keep,
@@ -241,10 +245,11 @@ class Jobs:
         found: list[dict[str, Any]] = []
         budget = limit if task is None else COUNT_MAX
         rows = _find(*([state] if state else []), after=after or None, limit=budget)
+        unserved = self._unserved()
         for number, row in enumerate(rows, 1):
             summary = concoord.get(StoredJob, row.name).summary()
             if task in (None, summary["task"]):
-                found.append(summary)
+                found.append(_marked(summary, unserved))
             if number == budget or len(found) == limit:
                 return {"jobs": found, "next": row.cursor}
         return {"jobs": found, "next": None}
@@ -265,9 +270,11 @@ class Jobs:
         place = _job(id).place()
         if place is None:
             return None
-        details = _job(id).details()
+        details = _marked(_job(id).details(), self._unserved())
         if details["state"] == READY and (self.is_paused or not details["waits_for"]):
             details["waits_for"] = self._obstacle(Place(*place))
+        if details["unserved"] and not self.is_paused:
+            details["waits_for"] = f"a worker: none of this queue has the task {details['task']!r}"
         return details
 
     @concoord.readonly
@@ -549,6 +556,17 @@ class Jobs:
                 size += begun[1]["size"]
         return taken
 
+    def _unserved(self) -> dict[str, int]:
+        """Count the unfinished jobs of each task that no worker has."""
+        served = {task for _, _, tasks in self.staff.values() for task in tasks}
+        served.update(task for _, (_, tasks) in self.takers.values() for task in tasks)
+        unfinished = {
+            task: sum(count for state, count in counts.items() if state not in FINISHED)
+            for task, counts in self.tasks.items()
+            if task not in served
+        }
+        return {task: count for task, count in unfinished.items() if count}
+
     def _obstacle(self, job: Place) -> str:
         """Say what a ready job waits for."""
         if self.is_paused:
@@ -655,6 +673,11 @@ def _check_start(
         check_number("per_key", per_key, 1, COUNT_MAX)
     if key is not None:
         check_name("the key of a job", key)
+
+
+def _marked(job: dict[str, Any], unserved: dict[str, int]) -> dict[str, Any]:
+    """Add to the description of a job whether it is unfinished, and no worker has its task."""
+    return {**job, "unserved": job["task"] in unserved and job["state"] not in FINISHED}
 
 
 def _find(*values: str, **options: Any) -> list[concoord.Row]:

@@ -199,6 +199,7 @@ fn count(queues: &Queues, as_json: bool) -> Result<(), Failure> {
     for paused in all.iter().filter(|queue| queue["paused"] == true) {
         note(format!("the queue {:?} is paused", paused["queue"].as_str().unwrap_or_default()));
     }
+    all.iter().flat_map(job_text::unserved).for_each(note);
     Ok(())
 }
 

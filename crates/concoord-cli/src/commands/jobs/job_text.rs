@@ -27,12 +27,23 @@ pub(super) fn counts(queues: &[Json]) -> String {
     table(&rows)
 }
 
+/// Returns a line for each task of a queue that has unfinished jobs, but no worker.
+pub(super) fn unserved(queue: &Json) -> Vec<String> {
+    let name = cell(&queue["queue"]);
+    let tasks = queue["unserved"].as_object().into_iter().flatten();
+    let line = |(task, jobs): (&String, &Json)| {
+        format!("no worker of the queue {name:?} has the task {task:?} (unfinished jobs: {jobs})")
+    };
+    tasks.map(line).collect()
+}
+
 /// Returns a row for each job.
 pub(super) fn list(jobs: &[Json]) -> String {
     rows(["QUEUE", "ID", "TASK", "STATE", "ATTEMPT", "CHANGED", "ERROR"], jobs, |job| {
         let [queue, id, task, state, attempt, error] =
             ["queue", "id", "task", "state", "attempt", "error"].map(|key| cell(&job[key]));
         let error = format!("{error:.ERROR_CHARS_MAX$}");
+        let state = if job["unserved"] == true { format!("{state} (no worker)") } else { state };
         [queue, id, task, state, attempt, time(&job["changed"], ago), error]
     })
 }
