@@ -95,7 +95,7 @@ if TYPE_CHECKING:
     from concoord._host.runtime.searches import any_of, count, distinct, find, one
     from concoord._host.runtime.sorted_dict import SortedDict
     from concoord._host.runtime.timers import call_at, call_later, cancel_later, log_time, wake
-    from concoord._jobs.start import start_job
+    from concoord._jobs.client.start import start_job
 
 __all__ = [
     "AsyncEvents",

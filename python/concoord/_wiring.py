@@ -39,7 +39,7 @@ _NAMES_FOR_METHODS = {
     "concoord._host.runtime.searches": ("any_of", "count", "distinct", "find", "one"),
     "concoord._host.runtime.sorted_dict": ("SortedDict",),
     "concoord._host.runtime.timers": ("call_at", "call_later", "cancel_later", "log_time", "wake"),
-    "concoord._jobs.start": ("start_job",),
+    "concoord._jobs.client.start": ("start_job",),
 }
 
 _NAMES_FOR_CLIENTS = {

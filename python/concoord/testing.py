@@ -37,7 +37,7 @@ from concoord._base.interface import module_name
 from concoord._client.proxy import Proxy
 from concoord._host.findings import checking
 from concoord._host.local_objects import LocalObjects
-from concoord._jobs.local import LocalJobs
+from concoord._jobs.client.local import LocalJobs
 from concoord._tools import children, differences
 from concoord._values.module_classes import classes_of
 from concoord.proxy import Counter

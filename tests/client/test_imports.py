@@ -98,7 +98,7 @@ def test_all_kinds_of_imports_count() -> None:
     assert imports_in(source) == {
         "concoord._client.proxy",
         "concoord._host.waits",
-        "concoord._jobs.start",
+        "concoord._jobs.client.start",
         "concoord.aio.jobs",
     }
 

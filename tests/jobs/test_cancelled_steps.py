@@ -10,7 +10,7 @@ import pytest
 from support.local_tasks import deploy, flaky, jobs, local  # noqa: F401
 from support.waiting import until
 
-from concoord._jobs.losers import Losers
+from concoord._jobs.run.losers import Losers
 
 
 def fail():

@@ -12,7 +12,7 @@ from support.local_tasks import deploy, done, either, flaky, jobs, local  # noqa
 from support.waiting import until
 
 from concoord._client.blocking import finish
-from concoord._jobs import run
+from concoord._jobs.run import run
 from concoord.exception import JobFailedError
 from concoord.proxy.jobs import AsyncJob
 

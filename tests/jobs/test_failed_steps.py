@@ -17,7 +17,7 @@ from support.local_tasks import deploy, done, either, flaky, jobs, local  # noqa
 from support.waiting import until
 
 from concoord import Caller, aio, encode
-from concoord._jobs import ledger, run
+from concoord._jobs.run import ledger, run
 from concoord.exception import FatalJobError, JobFailedError, RefusedError
 from concoord.proxy.jobs import AsyncJob, Jobs
 

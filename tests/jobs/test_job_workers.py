@@ -15,8 +15,8 @@ from unittest.mock import Mock
 import pytest
 from support.waiting import until
 
-from concoord._jobs import run as run_module
-from concoord._jobs.fit import unfit_jobs
+from concoord._jobs.client.fit import unfit_jobs
+from concoord._jobs.run import run as run_module
 from concoord.exception import JobInterrupted
 from concoord.proxy.jobs import Jobs
 from concoord.testing import Cluster

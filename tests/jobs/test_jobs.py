@@ -22,8 +22,8 @@ from support.waiting import retried, until
 
 import concoord
 from concoord._concoord import IS_PORTABLE
-from concoord._jobs import worker as worker_module
-from concoord._jobs.tasks import Policy
+from concoord._jobs.client.tasks import Policy
+from concoord._jobs.worker import worker as worker_module
 from concoord.aio.jobs import Jobs as AsyncJobs
 from concoord.exception import (
     AccessDeniedError,

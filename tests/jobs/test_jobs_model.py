@@ -16,7 +16,7 @@ from concoord._base import rules
 from concoord._host import findings, waits
 from concoord._host.runtime import functions, origins
 from concoord._host.waits import Client, Command
-from concoord._jobs import start
+from concoord._jobs.client import start
 from concoord.exception import (
     AccessDeniedError,
     BlockingReturn,

@@ -6,7 +6,7 @@ import pytest
 from support.local_tasks import deploy, flaky, jobs, local  # noqa: F401
 
 from concoord import encode
-from concoord._jobs import failures
+from concoord._jobs.run import failures
 from concoord.exception import FatalJobError, JobFailedError, RefusedError
 from concoord.object._jobterms import Wait
 

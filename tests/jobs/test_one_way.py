@@ -23,8 +23,9 @@ from support.local_tasks import raise_all
 
 from concoord import Caller
 from concoord._client.blocking import finish
-from concoord._jobs import branches, lease, ledger, races, retries, run, scheduler
-from concoord._jobs.lease import JobLease, Phase
+from concoord._jobs.run import branches, ledger, races, retries, run, scheduler
+from concoord._jobs.worker import lease
+from concoord._jobs.worker.lease import JobLease, Phase
 from concoord.exception import CallTimeoutError, FatalJobError, JobFailedError, RefusedError
 from concoord.object._jobsteps import Steps
 from concoord.proxy.jobs import Jobs

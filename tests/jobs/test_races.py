@@ -14,7 +14,7 @@ import pytest
 from support.local_tasks import deploy, done, either, flaky, jobs, local  # noqa: F401
 from support.waiting import until
 
-from concoord._jobs.losers import Losers
+from concoord._jobs.run.losers import Losers
 from concoord.exception import JobFailedError
 from concoord.proxy.jobs import AsyncJob
 

@@ -7,9 +7,9 @@ import pytest
 from support.waiting import until
 
 import concoord
-from concoord._jobs.lease import JobLease
-from concoord._jobs.scheduler import LoopScheduler
-from concoord._jobs.shared_stores import CALLS_MAX, SharedStores
+from concoord._jobs.run.scheduler import LoopScheduler
+from concoord._jobs.worker.lease import JobLease
+from concoord._jobs.worker.shared_stores import CALLS_MAX, SharedStores
 from concoord.exception import AccessDeniedError, TooLargeError
 from concoord.object._jobterms import STEP, Step
 from concoord.proxy.jobs import Jobs

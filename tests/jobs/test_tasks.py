@@ -14,7 +14,7 @@ from support.local_tasks import deploy, flaky, jobs, local  # noqa: F401
 
 import concoord
 from concoord import Caller, aio
-from concoord._jobs.lease import JobLease
+from concoord._jobs.worker.lease import JobLease
 from concoord.exception import (
     FatalJobError,
     JobCancelledError,

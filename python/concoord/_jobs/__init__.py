@@ -9,11 +9,11 @@ Each run begins at the first line of the task. The task *asks for a step* by cal
 failure or a cancellation), the step returns or raises that outcome without calling the step's
 function. This is called a *replay*.
 
-    worker ─▶ execution ─▶ task ─▶ job ─▶ run ─┬─▶ ledger      which steps have ended, and how
-    or local                        ▼      ▲   ├─▶ retries     whether a failed step tries again
-                                    races ─┘   ├─▶ scheduler   threads or asyncio
-                                               └─▶ lease       the calls to the queue
-
 A step whose function raises makes further *tries* by itself. Only the failure of its last try
 reaches the task, and that failure is stored and final.
+
+- `client` defines tasks, and starts and follows jobs.
+- `worker` takes jobs, and calls their tasks.
+- `run` performs the steps and waits of one run.
+- `schedules` has the rules and calls of `Schedule`.
 """

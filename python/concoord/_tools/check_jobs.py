@@ -7,7 +7,7 @@ import sys
 
 from concoord._client.session import Session
 from concoord._host.code.load import LoadError, load_module
-from concoord._jobs.fit import unfit_jobs
+from concoord._jobs.client.fit import unfit_jobs
 from concoord._tools.terminal import complain
 from concoord.exception import ConcoordError
 

@@ -10,8 +10,8 @@ from concoord._client.folder.commands import address_for
 from concoord._client.ownership import Ownership
 from concoord._host.code import class_names
 from concoord._host.code.load import LoadError, load_module
-from concoord._jobs.tasks import Registry
-from concoord._jobs.worker import GRACE_SECONDS, run_until_signal
+from concoord._jobs.client.tasks import Registry
+from concoord._jobs.worker.worker import GRACE_SECONDS, run_until_signal
 from concoord._tools.terminal import HarmlessFormatter, complain
 from concoord.exception import ConcoordError, RefusedError
 

@@ -22,17 +22,17 @@ from typing import (
 
 from concoord._base.ready_made import JOBS
 from concoord._client.aio import Proxy
-from concoord._jobs import tasks
-from concoord._jobs.calls import BaseHandle, QueueCalls, State
-from concoord._jobs.job import AsyncJob, Job
-from concoord._jobs.worker import CONCURRENCY, GRACE_SECONDS, Worker, logged
+from concoord._jobs.client import tasks
+from concoord._jobs.client.calls import BaseHandle, QueueCalls, State
+from concoord._jobs.run.job import AsyncJob, Job
+from concoord._jobs.worker.worker import CONCURRENCY, GRACE_SECONDS, Worker, logged
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
     from typing import Unpack
 
     from concoord._base.duration import Duration
-    from concoord._jobs.tasks import Positional, StartOptions, TaskOptions, Ts
+    from concoord._jobs.client.tasks import Positional, StartOptions, TaskOptions, Ts
 
 __all__ = ["AsyncJob", "Handle", "Job", "Jobs", "Task"]
 

@@ -21,10 +21,10 @@ from concoord._base.ready_made import JOBS
 from concoord._client.blocking import finish
 from concoord._client.proxy import Proxy
 from concoord._concoord import Client
-from concoord._jobs import tasks
-from concoord._jobs.calls import BaseHandle, QueueCalls, State
-from concoord._jobs.job import AsyncJob, Job
-from concoord._jobs.worker import CONCURRENCY, GRACE_SECONDS, in_thread, run_until_signal
+from concoord._jobs.client import tasks
+from concoord._jobs.client.calls import BaseHandle, QueueCalls, State
+from concoord._jobs.run.job import AsyncJob, Job
+from concoord._jobs.worker.worker import CONCURRENCY, GRACE_SECONDS, in_thread, run_until_signal
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from typing import Unpack
 
     from concoord._base.duration import Duration
-    from concoord._jobs.tasks import Positional, StartOptions, TaskOptions, Ts
+    from concoord._jobs.client.tasks import Positional, StartOptions, TaskOptions, Ts
 
 __all__ = ["AsyncJob", "Handle", "Job", "Jobs", "Task"]
 

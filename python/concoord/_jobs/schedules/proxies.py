@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from concoord._base.duration import Duration
-    from concoord._jobs.tasks import BaseTask
+    from concoord._jobs.client.tasks import BaseTask
 
 
 class BaseSchedule(Generic[Nothing]):

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from typing import Self
 
-    from concoord._jobs.tasks import BaseTask
+    from concoord._jobs.client.tasks import BaseTask
 
 CatchUp = bool | Literal["latest"]
 
@@ -157,7 +157,7 @@ def stored_task(
             raise ValueError(message)
         return None
     # These imports are local, because a schedule without a task does not need them.
-    from concoord._jobs.tasks import BaseTask
+    from concoord._jobs.client.tasks import BaseTask
     from concoord.object._jobterms import COUNT_MAX, PRIORITY_MAX, check_name, check_number
 
     if not isinstance(args, list | tuple):

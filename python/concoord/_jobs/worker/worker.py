@@ -27,20 +27,20 @@ from typing import TYPE_CHECKING, Any
 from concoord._base.duration import Duration, to_seconds
 from concoord._client.background import send_in_background
 from concoord._client.loop_calls import call
-from concoord._jobs import django_connections, execution
-from concoord._jobs.lease import PASSING, RETRY_SECONDS, JobLease, Phase, log
-from concoord._jobs.scheduler import LoopScheduler
-from concoord._jobs.shared_stores import SharedStores
-from concoord._jobs.threads import LoopExecutor, Threads
+from concoord._jobs.run.scheduler import LoopScheduler
+from concoord._jobs.worker import django_connections, execution
+from concoord._jobs.worker.lease import PASSING, RETRY_SECONDS, JobLease, Phase, log
+from concoord._jobs.worker.shared_stores import SharedStores
+from concoord._jobs.worker.threads import LoopExecutor, Threads
 from concoord.exception import AccessDeniedError, ClosedError, ConcoordError, NoSuchMethodError
 from concoord.object._jobterms import COUNT_MAX, check_number, time_limit
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator
 
-    from concoord._jobs.run import Run
-    from concoord._jobs.step_threads import StepThreads
-    from concoord._jobs.tasks import BaseTask, Registry
+    from concoord._jobs.client.tasks import BaseTask, Registry
+    from concoord._jobs.run.run import Run
+    from concoord._jobs.run.step_threads import StepThreads
 
 CONCURRENCY = 10
 

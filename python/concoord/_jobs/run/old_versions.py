@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from concoord._jobs import failures
+from concoord._jobs.run import failures
 from concoord.exception import FatalJobError
 from concoord.object._jobterms import FAILURE, SLEEP
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._base.ready_made import JOBS
 from concoord._client.proxy import Proxy
-from concoord._jobs.tasks import DEFINED, BaseTask
+from concoord._jobs.client.tasks import DEFINED, BaseTask
 from concoord._jobs.values import read_stored
 from concoord._values import dropped_values
 from concoord.object._jobterms import READY, RUNNING, SLEEPING, WAITING

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from concoord._base.block import outside_of_block
 from concoord._client import loop_calls
 from concoord._concoord import Client
-from concoord._jobs.scheduler import LoopScheduler, ThreadScheduler
+from concoord._jobs.run.scheduler import LoopScheduler, ThreadScheduler
 from concoord.exception import (
     CallCancelledError,
     CallTimeoutError,
@@ -27,7 +27,7 @@ from concoord.object._jobterms import Step
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from concoord._jobs.shared_stores import SharedStores
+    from concoord._jobs.worker.shared_stores import SharedStores
     from concoord.object._jobterms import Outcome, Wait
 
 PASSING = (

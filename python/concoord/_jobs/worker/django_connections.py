@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from concoord._jobs.lease import log
+from concoord._jobs.worker.lease import log
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable

@@ -17,7 +17,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
 from concoord._concoord import descendants_of_thread
-from concoord._jobs import step_threads
+from concoord._jobs.run import step_threads
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 from concoord._base.duration import Duration
 from concoord._client import aio
 from concoord._host.local_objects import LocalObjects
-from concoord._jobs import execution
-from concoord._jobs.lease import JobLease
+from concoord._jobs.worker import execution
+from concoord._jobs.worker.lease import JobLease
 from concoord.object._jobterms import FINISHED
 from concoord.object.jobs import Jobs
 
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from typing import Self
 
-    from concoord._jobs.run import Run
-    from concoord._jobs.tasks import BaseTask, Registry
+    from concoord._jobs.client.tasks import BaseTask, Registry
+    from concoord._jobs.run.run import Run
 
 
 class LocalJobs:

@@ -39,13 +39,13 @@ import time
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from concoord._client import tracing
-from concoord._jobs import branches, failures, old_versions, retries, step_threads
-from concoord._jobs.branches import Branch, Ending, Race
-from concoord._jobs.lease import JobLease, Phase, log
-from concoord._jobs.ledger import Ask, Ledger
-from concoord._jobs.losers import Losers
-from concoord._jobs.scheduler import LoopScheduler
+from concoord._jobs.run import branches, failures, old_versions, retries, step_threads
+from concoord._jobs.run.branches import Branch, Ending, Race
+from concoord._jobs.run.ledger import Ask, Ledger
+from concoord._jobs.run.losers import Losers
+from concoord._jobs.run.scheduler import LoopScheduler
 from concoord._jobs.values import encoded_result, read_stored, value_of
+from concoord._jobs.worker.lease import JobLease, Phase, log
 from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
 from concoord.object._jobterms import (
@@ -68,7 +68,7 @@ from concoord.object._jobterms import (
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
 
-    from concoord._jobs.retries import Retries
+    from concoord._jobs.run.retries import Retries
 
     Produce = Callable[[Ask], Awaitable[BaseException | None]]
 

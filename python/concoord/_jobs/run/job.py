@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 
 from concoord._base.duration import Duration, to_seconds
 from concoord._client.blocking import finish
-from concoord._jobs import branches, races
-from concoord._jobs.retries import Retries
+from concoord._jobs.run import branches, races
+from concoord._jobs.run.retries import Retries
 from concoord.object._jobterms import ANY_SIGNAL, SIGNAL, SLEEP, Wait, check_name, check_number
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterable
 
-    from concoord._jobs.branches import Ending
-    from concoord._jobs.calls import BaseHandle
-    from concoord._jobs.run import Run
+    from concoord._jobs.client.calls import BaseHandle
+    from concoord._jobs.run.branches import Ending
+    from concoord._jobs.run.run import Run
 
     Pending = Coroutine[Any, Any, Ending]
 

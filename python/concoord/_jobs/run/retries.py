@@ -9,10 +9,10 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, NamedTuple
 
-from concoord._jobs import failures
+from concoord._jobs.run import failures
 
 if TYPE_CHECKING:
-    from concoord._jobs.ledger import Ask, Ledger
+    from concoord._jobs.run.ledger import Ask, Ledger
 
 
 class Retries(NamedTuple):

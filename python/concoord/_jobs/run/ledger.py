@@ -19,7 +19,7 @@ import itertools
 import time
 from typing import TYPE_CHECKING, NamedTuple
 
-from concoord._jobs import branches, failures, old_versions
+from concoord._jobs.run import branches, failures, old_versions
 from concoord.exception import FatalJobError
 from concoord.object._jobterms import (
     BEGINNING,

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Generator
 
-    from concoord._jobs.ledger import Ask
-    from concoord._jobs.step_threads import StepThreads
+    from concoord._jobs.run.ledger import Ask
+    from concoord._jobs.run.step_threads import StepThreads
 
 
 class Losers:

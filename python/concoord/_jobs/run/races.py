@@ -25,17 +25,18 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from concoord._client.blocking import finish
-from concoord._jobs import branches, django_connections, step_threads
-from concoord._jobs.branches import Branch, Ending, Race, Win
-from concoord._jobs.run import CHECK_SECONDS, POLL_SECONDS, Run
+from concoord._jobs.run import branches, step_threads
+from concoord._jobs.run.branches import Branch, Ending, Race, Win
+from concoord._jobs.run.run import CHECK_SECONDS, POLL_SECONDS, Run
 from concoord._jobs.values import encoded_result
+from concoord._jobs.worker import django_connections
 from concoord.exception import FatalJobError, JobInterrupted
 from concoord.object._jobterms import SLEEP, STEP, Wait
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
 
-    from concoord._jobs.ledger import Ask
+    from concoord._jobs.run.ledger import Ask
 
 BRANCHES_MAX = 100
 

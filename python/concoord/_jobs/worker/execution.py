@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any
 
 from concoord._client import tracing
 from concoord._client.blocking import finish
-from concoord._jobs import failures, step_threads
-from concoord._jobs.fit import MisfitError, check_binding, read_arguments
-from concoord._jobs.job import AsyncJob, BaseJob, Job
-from concoord._jobs.lease import Phase, log
-from concoord._jobs.run import Run, current
-from concoord._jobs.scheduler import LoopScheduler
+from concoord._jobs.client.fit import MisfitError, check_binding, read_arguments
+from concoord._jobs.run import failures, step_threads
+from concoord._jobs.run.job import AsyncJob, BaseJob, Job
+from concoord._jobs.run.run import Run, current
+from concoord._jobs.run.scheduler import LoopScheduler
 from concoord._jobs.values import encoded_result
+from concoord._jobs.worker.lease import Phase, log
 from concoord._values import dropped_values
 from concoord.exception import FatalJobError, JobInterrupted
 from concoord.object._jobterms import ERROR_CHARS_MAX, FAILURE
@@ -28,7 +28,7 @@ from concoord.object._jobterms import ERROR_CHARS_MAX, FAILURE
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterator
 
-    from concoord._jobs.tasks import BaseTask
+    from concoord._jobs.client.tasks import BaseTask
 
     WaitFor = Callable[[Coroutine[Any, Any, Any]], Any]
 

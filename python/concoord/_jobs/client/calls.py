@@ -13,7 +13,7 @@ import time
 from typing import Any, Generic, Literal, TypeVar, cast
 
 from concoord._base.duration import Duration, to_seconds
-from concoord._jobs.run import current
+from concoord._jobs.run.run import current
 from concoord._jobs.values import encode_for_job, value_of
 from concoord.object._jobterms import DONE, FINISHED, WAIT_SECONDS_MAX
 

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, Protocol, TypedDict, TypeVar, TypeVarTupl
 from concoord._base.duration import Duration, to_seconds
 from concoord._base.interface import signature_of
 from concoord._client import tracing
-from concoord._jobs.retries import Retries
-from concoord._jobs.run import Run, current
+from concoord._jobs.run.retries import Retries
+from concoord._jobs.run.run import Run, current
 from concoord._jobs.values import encode_for_job
 from concoord.object._jobterms import (
     COUNT_MAX,
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from concoord._concoord import Client
-    from concoord._jobs.lease import JobLease
+    from concoord._jobs.worker.lease import JobLease
 
     Ts = TypeVarTuple("Ts")
     R_co = TypeVar("R_co", covariant=True)
