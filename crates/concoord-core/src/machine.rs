@@ -128,6 +128,8 @@ pub(crate) struct Machine {
     term: u64,
     /// The last entry with commands, or that of the snapshot.
     last_index: u64,
+    /// If the entry that is about to be applied ends an outage: the log time of the entry before it.
+    outage_start_ms: Option<u64>,
 }
 
 /// Where the state comes from.
@@ -149,6 +151,7 @@ impl Machine {
             read_methods: ReadMethods::default(),
             term: 0,
             last_index: 0,
+            outage_start_ms: None,
         }
     }
 
@@ -296,6 +299,12 @@ impl Machine {
         self.state.salt = Some(salt);
     }
 
+    /// Notes that the entry that is about to be applied ends an outage. Call this before
+    /// [`Machine::set_times`].
+    pub(crate) const fn note_end_of_outage(&mut self) {
+        self.outage_start_ms = Some(self.state.clock_ms);
+    }
+
     /// Begins an entry, after [`Machine::set_times`]. Timers that are due fire first.
     pub(crate) fn begin(&mut self, (index, term): (u64, u64), effects: &mut dyn FnMut(Effect)) {
         self.term = term;
@@ -304,6 +313,10 @@ impl Machine {
             self.state.skip_steps_lost_by_force();
         }
         self.state.events.advance(self.state.monotonic_ms());
+        let outage_start_ms = self.outage_start_ms.take();
+        if let Some(start_ms) = outage_start_ms {
+            self.state.idempotency_keys.postpone(self.state.clock_ms.saturating_sub(start_ms));
+        }
         self.state.idempotency_keys.expire(self.state.clock_ms);
         let Self { state, objects, steps, recorder, .. } = self;
         recorder.begin(state, index);
@@ -314,6 +327,9 @@ impl Machine {
         if !at.state.restores.unreleased.is_empty() {
             let ended = std::mem::take(&mut at.state.restores.unreleased);
             release_sessions(at, objects, steps, &ended);
+        }
+        if outage_start_ms.is_some() {
+            objects.end_outage(at);
         }
         objects.fire_due(at);
         if at.state.containment.due().is_some_and(|due| due <= at.state.clock_ms) {
@@ -582,9 +598,9 @@ impl Machine {
         self.own_due().into_iter().chain(self.worker_due()).min()
     }
 
-    /// Whether a timer is set, or an unfinished step may set one.
+    /// Whether anything waits for a time, or an unfinished step may set a timer.
     pub(crate) fn may_have_timers(&self) -> bool {
-        self.due().is_some() || self.steps.count() > 0 || self.state.is_paused()
+        self.due().or(self.keys_due()).is_some() || self.steps.count() > 0 || self.state.is_paused()
     }
 
     /// Returns the same time as an entry would contain it.

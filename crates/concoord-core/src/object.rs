@@ -35,8 +35,8 @@ pub struct Step {
     pub number: u64,
     /// The time of the leader that proposed the entry, milliseconds since 1970. It never decreases.
     pub time_ms: u64,
-    /// The clock of timeouts and timers, milliseconds. It advances only while there is a leader,
-    /// and never jumps when the clock of a replica does.
+    /// The clock of timeouts and timers, milliseconds. It includes outages, and does not jump when
+    /// the clock of a running replica does.
     pub clock_ms: u64,
     /// The cluster version. A result may differ between releases only if it depends on this.
     pub version: Version,
@@ -333,6 +333,10 @@ pub trait Object: Restore + Send {
     /// Tells etcd's keys that a restore or `force-solo` has lost steps, up to this one.
     #[doc(hidden)]
     fn skip_lost_steps(&mut self, _last_step: u64, _context: &mut Context<'_>) {}
+
+    /// Tells etcd's keys that an outage has ended. This precedes the timers that are due.
+    #[doc(hidden)]
+    fn end_outage(&mut self, _context: &mut Context<'_>) {}
 
     /// Returns whether the class calls [`Context::notify`]. If not, a watch is refused.
     fn sends_changes(&self) -> bool {

@@ -816,6 +816,7 @@ impl Replica {
     /// Passes the queued commands and reads to the consensus, or to the leader.
     fn submit_requests(&mut self) {
         self.advance_renewal();
+        self.base.catch_up.note_hold(self.snapshots.disks().is_log_too_long(), &self.base.machine);
         let capacity = self.capacity();
         let bytes_max = self.snapshots.unfinished_bytes_max();
         let parts = &mut self.base.proposing(&mut self.actions);

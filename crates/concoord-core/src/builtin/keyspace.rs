@@ -194,6 +194,13 @@ impl Object for Keyspace {
         self.schedule_collection(context);
     }
 
+    /// No client could renew its lease during the outage, so all leases start again, as in etcd.
+    fn end_outage(&mut self, context: &mut Context<'_>) {
+        for id in self.leases.ids().collect::<Vec<_>>() {
+            self.leases.renew(id, &mut self.records, context);
+        }
+    }
+
     fn skip_lost_steps(&mut self, last_step: u64, context: &mut Context<'_>) {
         let least = last_step.cast_signed();
         if context.step.version >= Version::V4 {

@@ -145,6 +145,14 @@ impl Command {
         if let Self::Call(call) | Self::LimitedCall(call, _) = self { Some(call) } else { None }
     }
 
+    /// The first command after an outage, which fires all timers that are due.
+    pub(crate) const END_OUTAGE: Self = Self::Fire(u32::MAX);
+
+    /// Whether this is [`Command::END_OUTAGE`].
+    pub(crate) const fn ends_outage(&self) -> bool {
+        matches!(self, Self::Fire(u32::MAX))
+    }
+
     /// Whether this command changes neither an object nor a session. Its entry still advances the time.
     pub(crate) const fn only_advances_time(&self) -> bool {
         matches!(self, Self::Fire(0) | Self::Salt(_) | Self::Checkpoint(_) | Self::SetOrigin(_))

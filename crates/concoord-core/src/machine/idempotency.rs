@@ -11,7 +11,8 @@
 //! 2. A later call with that key does not run. It gets [`Refusal::Repeated`].
 //! 3. Its client reads the outcome of the first call, with
 //!    [`Operation::GetOutcome`](concoord_protocol::operation::Operation::GetOutcome).
-//! 4. The table deletes the key after [`IDEMPOTENCY_KEY_LIFETIME`] of log time.
+//! 4. The table deletes the key after [`IDEMPOTENCY_KEY_LIFETIME`] of log time. An outage does not
+//!    count, since no client could repeat its call meanwhile.
 //!
 //! # Invariants
 //!
@@ -89,6 +90,16 @@ impl IdempotencyKeys {
     /// Returns the log time at which the next key expires.
     pub(super) fn next_expiry(&self) -> Option<u64> {
         self.expirations.front().map(|(at, ..)| *at)
+    }
+
+    /// Lets all keys expire this much later.
+    pub(super) fn postpone(&mut self, delay_ms: u64) {
+        for (at, name, key) in &mut self.expirations {
+            *at = at.saturating_add(delay_ms);
+            if let Some(stored) = &mut self.stored {
+                stored.insert((name.clone(), *key), *at);
+            }
+        }
     }
 
     /// Deletes the keys that have expired at that log time.

@@ -457,6 +457,16 @@ impl Objects {
         });
     }
 
+    /// Tells each keyspace that an outage has ended.
+    pub(super) fn end_outage(&mut self, at: &mut Applying<'_>) {
+        let keyspaces = at.state.directory.of_class(keyspace::CLASS, Bound::Unbounded);
+        for object in Vec::from_iter(keyspaces.map(|(_, id)| id)) {
+            self.step_without_reply(at, object, CallId::default(), |keys, context| {
+                keys.end_outage(context);
+            });
+        }
+    }
+
     /// Runs a step that has no result.
     fn step_without_reply(
         &mut self,

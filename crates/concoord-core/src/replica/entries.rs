@@ -77,6 +77,9 @@ impl Replica {
         let at_commit = self.upgrades.at_commit(self.base.facts());
         let has_changes = !commands.iter().all(Command::only_advances_time);
         let step_before = self.base.machine.steps().last_step();
+        if commands.iter().any(Command::ends_outage) {
+            self.base.machine.note_end_of_outage();
+        }
         self.base.machine.set_times(times);
         // A leader that has proposed commands in its term has seen to the salt.
         let consensus = self.base.facts().consensus;

@@ -8,6 +8,7 @@ use crate::slow_hosts::three_hosts;
 use crate::world::clients::{ClientId, Submitted, object};
 use crate::world::{RELEASE_2_4, Time, World};
 
+const KEYSPACE: &str = "concoord.object.keyspace.Keyspace";
 const MAP: &str = "concoord.object.map.Map";
 const MINUTE: Time = 60 * SECOND;
 const DAY_MS: i64 = 86_400_000;
@@ -237,5 +238,24 @@ fn outage_ends_no_session() {
         world.wait_for(20 * SECOND, World::has_ready_leader);
         world.run_for(SECOND);
         assert!(!world.counts().contains_key("session expired"), "seed {seed}");
+    }
+}
+
+#[test]
+fn lease_of_etcd_starts_again_after_an_outage() {
+    for (seed, outage) in seeds(40).zip(Outage::ALL.into_iter().cycle()) {
+        let mut world = three_hosts(seed);
+        let ask = |world: &mut World, method, arguments: &[i64]| {
+            let (client, keys) = (world.client(), object(KEYSPACE, "etcd"));
+            let arguments = arguments.iter().copied().map(Value::Int).collect();
+            world.call(client, keys, method, arguments).unwrap()
+        };
+        ask(&mut world, "grant", &[40, 7]);
+        outage.cause(&mut world, MINUTE);
+        let has_lease = ask(&mut world, "lease", &[7]) != Value::None;
+        // After the death of a leader, the others serve for the rest of that minute.
+        assert_eq!(has_lease, outage != Outage::DeadLeader, "seed {seed}");
+        world.run_for(MINUTE);
+        assert_eq!(ask(&mut world, "lease", &[7]), Value::None, "seed {seed}");
     }
 }

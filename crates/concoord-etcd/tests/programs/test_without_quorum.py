@@ -1,13 +1,14 @@
 """What clients see while two of three replicas are dead, and afterwards."""
 
 import contextlib
+import time
 
 import grpc
 from clients import Grpc, outcome
 from servers import wait_for
 
 
-def test_local_reads_go_on_watchers_are_sent_away_and_leases_age(cluster):
+def test_local_reads_go_on_watchers_are_sent_away_and_leases_start_again(cluster):
     survivor = (cluster.leader() + 1) % 3
     others = [i for i in range(3) if i != survivor]
     with contextlib.closing(Grpc(cluster.addresses[survivor])) as client:
@@ -17,7 +18,7 @@ def test_local_reads_go_on_watchers_are_sent_away_and_leases_age(cluster):
             {"create_request": {"key": b"a"}}, metadata=[("hasleader", "true")], timeout=60
         )
         assert next(watch)["created"]
-        before = wait_for("the lease to age", lambda: (left := ttl(client)) < 98 and left)
+        wait_for("the lease to age", lambda: ttl(client) < 98)
         for i in others:
             cluster.kill(i)
 
@@ -30,10 +31,11 @@ def test_local_reads_go_on_watchers_are_sent_away_and_leases_age(cluster):
         mixed = {"success": [{"request_range": local}, {"request_range": {"key": b"a"}}]}
         assert client.call("Txn", mixed)["code"] == grpc.StatusCode.UNAVAILABLE.value[0]
 
+        restart = time.monotonic()
         for i in others:
             cluster.start_replica(i)
         cluster.wait_until_whole()
-        assert 0 < ttl(client) <= before - 7
+        assert ttl(client) > 100 - (time.monotonic() - restart) - 2
 
 
 def ttl(client):

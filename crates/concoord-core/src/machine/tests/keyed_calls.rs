@@ -74,6 +74,18 @@ fn key_is_deleted_after_its_lifetime() {
 }
 
 #[test]
+fn key_outlasts_an_outage() {
+    let mut harness = Harness::new();
+    let lifetime_ms = IDEMPOTENCY_KEY_LIFETIME.as_secs() * 1000;
+    harness.reply_to(keyed(1, 1, "a", "increment_and_get"));
+    harness.machine.note_end_of_outage();
+    harness.time = 5 * lifetime_ms;
+    assert_eq!(harness.reply_to(keyed(2, 1, "a", "increment_and_get")), REPEATED);
+    harness.time += lifetime_ms;
+    assert_eq!(harness.reply_to(keyed(2, 2, "a", "increment_and_get")), returned(2));
+}
+
+#[test]
 fn clients_with_different_names_share_no_keys() {
     let mut harness = Harness::new();
     let origin = Origin { client_name: Some("web".into()), ..Origin::default() };

@@ -26,9 +26,6 @@ use crate::format::entry::{Command, Times};
 use crate::machine::{Machine, State};
 use crate::raft::Consensus;
 
-/// Fires all timers that are due.
-const FIRE_ALL: Command = Command::Fire(u32::MAX);
-
 #[derive(Default)]
 pub(crate) struct CatchUp {
     /// The last term in which this replica has started its log time as the leader.
@@ -37,6 +34,8 @@ pub(crate) struct CatchUp {
     origin_ms: Option<i64>,
     /// Whether the command that fires the timers of an outage has yet to be proposed.
     must_fire: bool,
+    /// Whether writes waited for a hanging method when this leader last tried to propose.
+    was_held: bool,
     /// The last entry with that command.
     fired_at: u64,
 }
@@ -73,6 +72,13 @@ impl CatchUp {
         self.must_fire |= machine.state().counts_outages() && machine.may_have_timers();
     }
 
+    /// Records whether writes wait for a hanging method. That wait is an outage, too.
+    pub(crate) fn note_hold(&mut self, is_held: bool, machine: &Machine) {
+        if std::mem::replace(&mut self.was_held, is_held) && !is_held {
+            self.note_outage(machine);
+        }
+    }
+
     /// Whether this leader has applied the entry that fires the timers of the last outage.
     pub(super) fn is_done(&self, consensus: &Consensus) -> bool {
         self.term == consensus.term()
@@ -102,7 +108,7 @@ impl CatchUp {
 
     /// Returns the command that fires the timers of an outage, if it is needed.
     pub(crate) fn firing(&self) -> Option<Command> {
-        self.must_fire.then_some(FIRE_ALL)
+        self.must_fire.then_some(Command::END_OUTAGE)
     }
 
     /// Records that a command is in the log, at or before this index.
