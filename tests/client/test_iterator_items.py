@@ -1,6 +1,7 @@
 """The list for a returned iterator equals a plain list from which `next` pops the first item."""
 
 import copy
+import itertools
 import json
 import operator
 import pickle
@@ -47,9 +48,9 @@ def test_gap_is_invisible(monkeypatch, use):
     monkeypatch.setattr(iterator_items, "MOVING_CALLS_MAX", 2)
     monkeypatch.setattr(iterator_items, "MOVED_ITEMS_MAX", 10)
     items, plain = Items(range(100)), list(range(100))
-    for _ in range(2):
+    for is_first in True, False:
         assert [next(items) for _ in range(9)] == [plain.pop(0) for _ in range(9)]
-        assert list.__len__(items) > len(plain)
+        assert list.__len__(items) > len(plain) or not is_first
         assert use(items) == use(plain)
     assert list(iter(lambda: next(items, None), None)) == plain
     assert items == []
@@ -62,3 +63,16 @@ def test_next_moves_a_long_list_only_a_limited_number_of_times():
         assert items[0] == next(items)
         moves += list.__len__(items) != before
     assert moves == iterator_items.MOVING_CALLS_MAX + iterator_items.MOVED_ITEMS_MAX
+
+
+@pytest.mark.parametrize("loop", [iter, reversed, enumerate])
+def test_loop_that_calls_next_sees_no_gap(monkeypatch, loop):
+    monkeypatch.setattr(iterator_items, "MOVING_CALLS_MAX", 2)
+    monkeypatch.setattr(iterator_items, "MOVED_ITEMS_MAX", 10)
+
+    def seen(items, take):
+        for _ in range(9):
+            take(items)
+        return [(it, take(items), take(items)) for it in itertools.islice(loop(items), 20)]
+
+    assert seen(Items(range(100)), next) == seen(list(range(100)), lambda it: it.pop(0))

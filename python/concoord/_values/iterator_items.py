@@ -5,6 +5,9 @@ from __future__ import annotations
 import functools
 from typing import TYPE_CHECKING, Any
 
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
 MOVING_CALLS_MAX = 1000
 """This many calls of `next` leave no gap, however long the list is."""
 
@@ -30,13 +33,15 @@ class Items(list[Any]):
     """What a caller gets in place of an iterator: a list of the items that also supports `next`.
 
     Removing the first item of a list moves all others. So after many calls on a long list, `next`
-    leaves a *gap* at the front, which the other methods skip or close.
+    leaves a *gap* at the front, which the other methods skip or close. A list that has had an
+    iterator gets no further gap, since that iterator may still be reading the list directly.
     """
 
     __module__ = "concoord._values.iterators"  # stored pickles name the class there
-    __slots__ = ("_calls", "_gap")
+    __slots__ = ("_calls", "_gap", "_has_iterator")
     _calls: int
     _gap: int
+    _has_iterator: bool
 
     if not TYPE_CHECKING:  # a checker would accept any attribute
 
@@ -47,7 +52,11 @@ class Items(list[Any]):
     def __next__(self) -> Any:
         """Remove the first item, and return it."""
         self._calls += 1
-        if self._calls > MOVING_CALLS_MAX and len(self) > MOVED_ITEMS_MAX:
+        if (
+            self._calls > MOVING_CALLS_MAX
+            and len(self) > MOVED_ITEMS_MAX
+            and not self._has_iterator
+        ):
             item = super().__getitem__(self._gap)
             super().__setitem__(self._gap, _TAKEN)
             self._gap += 1
@@ -55,6 +64,16 @@ class Items(list[Any]):
         if not self:
             raise StopIteration
         return self.pop(0)
+
+    def __iter__(self) -> Iterator[Any]:
+        """Return the iterator of a plain list."""
+        self._end_gaps()
+        return super().__iter__()
+
+    def __reversed__(self) -> Iterator[Any]:
+        """Return the reverse iterator of a plain list."""
+        self._end_gaps()
+        return super().__reversed__()
 
     def __len__(self) -> int:
         """Return the number of items that are left."""
@@ -83,6 +102,10 @@ class Items(list[Any]):
     def __getstate__(self) -> None:
         """Let pickles and copies have only the items."""
 
+    def _end_gaps(self) -> None:
+        self._close_gap()
+        self._has_iterator = True
+
     def _close_gap(self) -> None:
         if self._gap:
             super().__delitem__(slice(self._gap))
@@ -101,8 +124,8 @@ def _after_closing_gaps(method: Any) -> Any:
 
 
 for _name in (
-    "__contains__", "__delitem__", "__eq__", "__ge__", "__gt__", "__iadd__", "__imul__", "__iter__",
-    "__le__", "__lt__", "__ne__", "__repr__", "__reversed__", "__rmul__", "__setitem__", "clear",
-    "copy", "count", "extend", "index", "insert", "pop", "remove", "reverse", "sort",
+    "__contains__", "__delitem__", "__eq__", "__ge__", "__gt__", "__iadd__", "__imul__", "__le__",
+    "__lt__", "__ne__", "__repr__", "__rmul__", "__setitem__", "clear", "copy", "count", "extend",
+    "index", "insert", "pop", "remove", "reverse", "sort",
 ):  # fmt: skip
     setattr(Items, _name, _after_closing_gaps(getattr(list, _name)))
