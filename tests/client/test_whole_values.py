@@ -138,6 +138,14 @@ def test_old_program_compares_and_sets_a_model_in_a_map(db, name, redefine):
     assert profiles.get("ann").model_dump() == {"tags": ["vip"], "name": "bob", "age": 0}
 
 
+def test_stored_field_that_no_class_has_is_dropped(db, desk, name):
+    profiles = db.get(Map, name)
+    others = {"_seen": 3, "__unset__": []}
+    profiles.put("ann", record("Profile", {"name": "ann", "note": "x"}, others))
+    desk.save(profiles.get("ann"))
+    assert concoord.encode(desk.kept()) == concoord.encode(front_desk.Profile(name="ann"))
+
+
 def test_model_with_a_field_that_the_cluster_lacks_is_refused(desk, redefine):
     new = redefine(model("Profile", name=str, email=(str, ""), tags=(list, [])))
     changed = new(name="ann")
@@ -170,7 +178,8 @@ def test_private_attribute_that_the_class_lacks_is_sent_on():
     sent = record("Address", {"city": "Rome"}, {"_seen": 3, "__unset__": []})
     address = pickle.loads(pickle.dumps(concoord.decode(concoord.encode(sent))))
     assert address == front_desk.Address(city="Rome")
-    assert concoord.encode(address) == concoord.encode(sent)
+    others = {"__passed_on__": ["_seen"], "_seen": 3, "__unset__": []}
+    assert concoord.encode(address) == concoord.encode(record("Address", {"city": "Rome"}, others))
 
 
 def test_model_from_another_language_keeps_its_unknown_keys():

@@ -30,6 +30,12 @@ BUILT = "__unset__"
 - Without it, the fields are *input*, as from HTTP or Rust. The receiver validates them in full.
 """
 
+PASSED_ON = "__passed_on__"
+"""The first uncompared attribute of a model whose sender only passes some fields on. It lists them.
+
+`spelling.rs` in `concoord-protocol` ignores it, so that it does not affect `compare_and_set`.
+"""
+
 DEFAULTS = "__defaults__"
 """An uncompared attribute in a key of a `Map`. It lists the fields that have their defaults."""
 

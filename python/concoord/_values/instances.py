@@ -42,6 +42,7 @@ from concoord._values import (
 from concoord._values.adapter import (
     BUILT,
     DEFAULTS,
+    PASSED_ON,
     PLAIN,
     Adapter,
     Attributes,
@@ -294,6 +295,7 @@ class _Revival:
         """Create an instance. Return `None` if it would lose or lack a field, or be invalid."""
         origin, fields, *rest = stand_in.__reduce__()[1]
         others = dict(*rest)
+        others.pop(PASSED_ON, None)
         may_be_key = origin.hashable and origin.kind in {DATACLASS, ENUM}
         if self._is_argument and may_be_key:
             # Earlier calls may have stored this stand-in as a key. An instance would not equal it.

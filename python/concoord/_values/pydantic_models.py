@@ -11,6 +11,7 @@ from concoord._base import facets, rules
 from concoord._values import changed_models, checks, dropped_values, generics, unknown_fields
 from concoord._values.adapter import (
     BUILT,
+    PASSED_ON,
     Default,
     Fields,
     Parts,
@@ -66,6 +67,8 @@ def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any
     if fields.keys() != declared.keys() and rules.current.adapts_values:
         fields = adapt(cls, fields, is_argument=is_argument)
     extra = {name: value for name, value in fields.items() if name not in declared}
+    if PASSED_ON in others and is_argument and policy != "allow":
+        extra = {name: value for name, value in extra.items() if name not in others[PASSED_ON]}
     model, values = _empty(cls), {}
     for name, field in declared.items():
         if name in fields:
@@ -95,9 +98,12 @@ def _keep_or_refuse(model: Any, fields: Values, others: Values, *, is_argument: 
     if not rules.current.keeps_unknown_fields:
         dropped_values.note_for_old_versions(cls, fields.keys() - unset, is_argument=is_argument)
         return
-    known = {BUILT, generics.ARGUMENTS, *cls.__private_attributes__}
+    known = {BUILT, PASSED_ON, generics.ARGUMENTS, *cls.__private_attributes__}
     private = {name: it for name, it in others.items() if name not in known}
     if is_argument:
+        private = {
+            name: it for name, it in private.items() if name not in others.get(PASSED_ON, ())
+        }
         unknown_fields.refuse_data(cls, fields | private, {*unset, *private})
     elif fields or private:
         unknown_fields.keep(model, fields, private, unset)

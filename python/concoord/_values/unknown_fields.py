@@ -4,13 +4,14 @@ They are in the model's `__dict__`, under a private name. Pydantic copies and pi
 with the model, but does not dump or compare it.
 
 A worker refuses such an argument instead, since its method would neither check nor use the field.
+But it drops a field that the sender has only passed on, since neither of their classes has it.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from concoord._values.adapter import BUILT
+from concoord._values.adapter import BUILT, PASSED_ON
 
 if TYPE_CHECKING:
     from collections.abc import Container
@@ -36,7 +37,8 @@ def added_to(parts: Parts, model: Any) -> Parts:
     # The names keep their order, since `compare_and_set` of a built-in object compares this list.
     names = {*others.pop(BUILT), *(name for name, _ in unknown if name in unset)}
     built = [it for it in dict.fromkeys([*unset, *known]) if it in names]
-    further: Attributes = [*{**private, **others}.items(), (BUILT, built)]
+    passed_on = [*dict(unknown), *(name for name in private if name not in others)]
+    further: Attributes = [(PASSED_ON, passed_on), *{**private, **others}.items(), (BUILT, built)]
     return parts._replace(compared=parts.compared + unknown, others=further)
 
 

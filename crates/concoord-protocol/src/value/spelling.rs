@@ -16,6 +16,10 @@ use minicbor::{Decoder, Encoder};
 
 use super::{InstanceKind, Value, ValueError, length, tag, vec_write};
 
+/// The first uncompared attribute of a model whose sender only passes some fields on. It describes
+/// the sender and not the value, so the normal form lacks it.
+const PASSED_ON: &str = "__passed_on__";
+
 impl Value {
     /// Returns the normal form of a date, time, `timedelta` or decimal; `None` if it is invalid, and
     /// for any other value.
@@ -145,8 +149,20 @@ fn write_instance(from: &mut Decoder<'_>, to: &mut Vec<u8>) -> Result<(), ValueE
         vec_write(Encoder::new(&mut *to).str(name));
         to.extend(value);
     }
-    // The attributes that `==` ignores.
-    write_normal(from, to)
+    write_uncompared(from, to)
+}
+
+/// Writes the attributes that `==` ignores, except for [`PASSED_ON`].
+fn write_uncompared(from: &mut Decoder<'_>, to: &mut Vec<u8>) -> Result<(), ValueError> {
+    let start = from.position();
+    let count = length(from.map()?)?;
+    if count == 0 || from.str()? != PASSED_ON {
+        from.set_position(start);
+        return write_normal(from, to);
+    }
+    from.skip()?;
+    vec_write(Encoder::new(&mut *to).map(count - 1));
+    (2..2 * count).try_for_each(|_| write_normal(from, to))
 }
 
 fn read_since<'a>(from: &Decoder<'a>, start: usize) -> &'a [u8] {
