@@ -12,9 +12,10 @@ class Order:
     __concoord_needs__ = (Customer,)
     by_customer = concoord.Index("customer", "shipped", references=Customer)
     by_receipt = concoord.Index("customer", "receipt", unique=True, references=Customer)
+    by_rank = concoord.Index("customer", "shipped", "rank", references=Customer)
 
     def __init__(self):
-        self.customer = self.shipped = self.receipt = None
+        self.customer = self.shipped = self.receipt = self.rank = None
         self.migrations = 0
 
     def set(self, fields):

@@ -24,6 +24,7 @@ ORDERS = {
     "b": {"customer": "7", "receipt": 5},
     "c": {"customer": 7},
     "d": {"customer": 7},
+    "e": {"customer": 8, "rank": [1]},
 }
 
 
@@ -45,6 +46,7 @@ def cluster(tmp_path, monkeypatch, size):
         cluster.serve(range(size))
         with concoord.Session(cluster.bootstrap) as db:
             db.get(Customer, "7").touch()
+            db.get(Customer, "8").touch()
             for name, fields in ORDERS.items():
                 db.get(Order, name).set(fields)
             assert names(db) == "a"
@@ -63,6 +65,8 @@ def check_rebuilt(cluster):
     with concoord.Session(cluster.bootstrap) as db:
         assert names(db) == "bcda"
         assert db.count(Order.by_receipt, 7, 5) == 2
+        # The object with an invalid key behind `None` stays out of that index.
+        assert [db.count(Order.by_rank, it) for it in (7, 8)] == [4, 0]
         assert db.get(Order, "a").count() == 0
         db.get(Order, "b").set({"note": "a stored duplicate may still change"})
         with pytest.raises(DuplicateError):
@@ -95,3 +99,13 @@ def test_search_that_might_miss_rows_is_refused_while_the_rebuild_fails(cluster)
     cluster.ask("objects", "edit", "Order", "", "pages:=null")
     cluster.restart()
     check_rebuilt(cluster)
+
+
+@pytest.mark.parametrize("size", [1])
+def test_upgrade_counts_the_spellings_of_a_unique_reference_as_one(cluster, tmp_path):
+    cluster.restart()
+    check_rebuilt(cluster)
+    file = tmp_path / "shipping.py"
+    file.write_text(file.read_text().replace("by_receipt", "by_slip"))
+    done = cluster.run("upgrade", "shipping.Order", "-b", cluster.bootstrap)
+    assert "Order.by_slip: 'a', 'b'" in done.stderr

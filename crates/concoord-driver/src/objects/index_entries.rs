@@ -20,9 +20,9 @@ use crate::python::host::Any;
 /// Something that [`update`] has found about a new index entry. The caller of `update` decides
 /// whether it is an error.
 pub(crate) enum Finding {
-    /// Another object has the same key in a unique index. The value is the prefix that the record
-    /// keys of both entries share: everything but the object's name.
-    TakenKey(Bytes),
+    /// Another object has the same key in a unique index. The value has the record keys of such
+    /// entries without the object's name, in order: one for each spelling of the key.
+    TakenKey(Vec<Bytes>),
     /// The object now refers through an index with `references=` to this object (its parent), to
     /// which it did not refer before.
     NewParent(Key),
@@ -47,7 +47,11 @@ pub(crate) fn update(
                 if has_only_moved(objects, &change, new) {
                     index.python.warn_of_shared_key(py)?;
                 } else {
-                    judge(index, Finding::TakenKey(common))?;
+                    let mut prefixes = all_spellings(objects, index, new).unwrap_or_default();
+                    prefixes.push(common);
+                    prefixes.sort();
+                    prefixes.dedup();
+                    judge(index, Finding::TakenKey(prefixes))?;
                 }
             }
             if index.reference.is_some()
@@ -64,6 +68,29 @@ pub(crate) fn update(
             }
         }
         change.add_new(objects)?;
+    }
+    Ok(())
+}
+
+/// Updates the index entries of an object without checking any constraint. A duplicate key is
+/// stored. An invalid key gives no entries in its index, and a warning in the log.
+pub(crate) fn update_unchecked(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<()> {
+    let Some(instance) = object.instance(py) else { return Ok(()) };
+    for index in &object.key.class.indexes {
+        let entries = match Entry::all_of(index, &instance) {
+            Ok(entries) => entries,
+            Err(error) => {
+                exit_if_out_of_memory(py, &error);
+                let described = object.key.described(py);
+                let text = format!("{described} stays out of an index: {}", error.value(py));
+                objects.host().warn(py, &text)?;
+                Vec::new()
+            }
+        };
+        if let Some(change) = Change::to(object, index, entries) {
+            change.delete_old(objects);
+            change.add_new(objects)?;
+        }
     }
     Ok(())
 }
@@ -296,21 +323,29 @@ fn taken_in_other_spelling(
     index: &Index,
     entry: &Entry<'_>,
 ) -> Option<Bytes> {
+    let spellings = all_spellings(objects, index, entry)?;
+    let own = keys::index_entry(&index.name, &entry.sort_key, "");
+    spellings
+        .into_iter()
+        .filter(|common| *common != own)
+        .find(|common| names(objects, &key.class, common, 2).iter().any(|it| **it != *key.name))
+}
+
+/// Returns the record key of `entry` for each spelling of its parent's name, without the object's
+/// name at its end. Returns `None` if the entry names no parent.
+fn all_spellings(objects: &Objects, index: &Index, entry: &Entry<'_>) -> Option<Vec<Bytes>> {
     if index.reference.is_none() || !objects.rules().refuses_mixed_keys {
         return None;
     }
     let py = entry.values.py();
-    let (first, rest) = sort_key::split(&entry.sort_key, 1)?;
+    let (_, rest) = sort_key::split(&entry.sort_key, 1)?;
     // A value that is no name gets its error when the parent is looked up.
     let parent = index.python.parent_name(py, &entry.values);
     let parent = parent.inspect_err(|error| exit_if_out_of_memory(py, error)).ok()??;
     let spellings = index.python.keys_for_name(py, &parent);
     let spellings = spellings.inspect_err(|error| exit_if_out_of_memory(py, error)).ok()?;
-    spellings
-        .iter()
-        .filter(|spelling| ***spelling != *first)
-        .map(|spelling| keys::index_entry(&index.name, &[spelling, rest].concat(), ""))
-        .find(|common| names(objects, &key.class, common, 2).iter().any(|it| **it != *key.name))
+    let sort_keys = spellings.iter().map(|spelling| [&**spelling, rest].concat());
+    Some(sort_keys.map(|it| keys::index_entry(&index.name, &it, "")).collect())
 }
 
 /// Encodes the values of a stored entry again, and returns the sort key that they have now. It

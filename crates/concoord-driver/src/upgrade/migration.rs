@@ -75,6 +75,7 @@ struct MigratedPage<'py> {
     objects: Vec<MigratedObject<'py>>,
     items: Vec<MigratedItem<'py>>,
     is_last: bool,
+    is_renewal: bool,
 }
 
 #[derive(FromPyObject)]
@@ -173,7 +174,8 @@ pub(crate) fn migrate(
     let keys: Vec<_> = page.objects.iter().map(|object| Key::new(class, &object.name)).collect();
     objects.fetch(&keys);
     for (key, migrated) in keys.iter().zip(page.objects) {
-        let stored = store_object(py, objects, key, migrated, first_number, violations);
+        let collected = if page.is_renewal { None } else { Some(&mut *violations) };
+        let stored = store_object(py, objects, key, migrated, first_number, collected);
         stored.map_err(|error| failure(py, key, &error))?;
     }
     for item in page.items {
@@ -184,6 +186,10 @@ pub(crate) fn migrate(
     headers.take_over(class, Header::load(py, objects.host(), page.header.as_deref())?);
     let has_dropped = !objects.records().keys(&class.name, DROPPED, b"", 1).is_empty();
     headers.set_frees_at_ms(class, if has_dropped { Some(0) } else { None });
+    if page.is_renewal {
+        // The user has changed no constraint, and so gets no refusal for what is stored.
+        return Ok(());
+    }
     violations.note_class(class);
     if page.is_last {
         violations.check_all(py, objects)
@@ -194,16 +200,19 @@ pub(crate) fn migrate(
 
 /// Writes one migrated object to the new table, or removes it there if it no longer exists. The
 /// `SortedDict`s that the migration has created for it get numbers from `first_number` on.
+/// Without `violations`, the constraints of its indexes are not checked.
 fn store_object(
     py: Python<'_>,
     objects: &Objects,
     key: &Key,
     migrated: MigratedObject<'_>,
     first_number: u64,
-    violations: &mut Violations,
+    mut violations: Option<&mut Violations>,
 ) -> PyResult<()> {
     let object = objects.keep_changed(py, key);
-    violations.forget(key);
+    if let Some(violations) = &mut violations {
+        violations.forget(key);
+    }
     if object.exists() {
         delete_extra_records(objects, &object, first_number);
     }
@@ -214,9 +223,12 @@ fn store_object(
     objects.overwrite(&object, migrated.version, &unstored.contents)?;
     mappings::adopt(objects, &object, &unstored.mappings, first_number)?;
     mappings::prepare_save(py, objects, &object)?;
+    let Some(violations) = violations else {
+        return index_entries::update_unchecked(py, objects, &object);
+    };
     let updated = index_entries::update(py, objects, &object, |index: &Index, finding| {
-        if let Finding::TakenKey(common) = finding {
-            violations.add_duplicate(key, index, common);
+        if let Finding::TakenKey(prefixes) = finding {
+            violations.add_duplicate(key, index, prefixes);
         }
         Ok(())
     });

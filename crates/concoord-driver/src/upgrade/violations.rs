@@ -46,8 +46,9 @@ pub(crate) struct Violations {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct DuplicateKey {
     class: String,
-    /// The record key of the duplicate entries, without the object's name at its end.
-    common: Bytes,
+    /// The record keys of the duplicate entries, without the object's name at their end. There is
+    /// one for each spelling of the key, such as `7` and `"7"` in a reference.
+    prefixes: Vec<Bytes>,
 }
 
 impl Violations {
@@ -55,8 +56,8 @@ impl Violations {
         self.classes.insert(class.name.clone());
     }
 
-    pub(super) fn add_duplicate(&mut self, key: &Key, index: &Index, common: Bytes) {
-        let duplicate = DuplicateKey { class: key.class.name.clone(), common };
+    pub(super) fn add_duplicate(&mut self, key: &Key, index: &Index, prefixes: Vec<Bytes>) {
+        let duplicate = DuplicateKey { class: key.class.name.clone(), prefixes };
         self.duplicates.insert(duplicate, index.python.0.to_string());
     }
 
@@ -103,9 +104,12 @@ impl Violations {
     /// the keys that are no longer shared.
     fn duplicate_lines(&mut self, py: Python<'_>, objects: &Objects) -> Vec<String> {
         let mut lines = Vec::new();
-        self.duplicates.retain(|DuplicateKey { class, common }, index| {
+        self.duplicates.retain(|DuplicateKey { class, prefixes }, index| {
             let class = objects.classes().named(class).expect("its objects were migrated");
-            let names = index_entries::names(objects, class, common, NAMES_MAX + 1);
+            let names: BTreeSet<String> = prefixes
+                .iter()
+                .flat_map(|it| index_entries::names(objects, class, it, NAMES_MAX + 1))
+                .collect();
             if names.len() < 2 {
                 return false;
             }

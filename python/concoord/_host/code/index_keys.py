@@ -148,7 +148,8 @@ class LeftOutChildren(KeyReader):
     """A hidden index that lists the parents of the objects that a declared index leaves out.
 
     A later attribute leaves an object out if it is an empty collection for `each`, or `None` with
-    `keep_none=False`. The object's reference to its parent must still be enforced.
+    `keep_none=False`. The renewal also leaves out an object whose key has `None` beside an invalid
+    value. The object's reference to its parent must still be enforced.
     """
 
     def __init__(self, name: str, index: Index) -> None:
@@ -159,9 +160,21 @@ class LeftOutChildren(KeyReader):
         self.attribute_count = 1
 
     def _entries(self, instance: Any) -> list[tuple[Any, ...]]:
-        if super()._entries(instance):
+        if self._is_in_index(instance):
             return []
         return [(it,) for it in self._values(instance, 0) if it is not None]
+
+    def _is_in_index(self, instance: Any) -> bool:
+        try:
+            entries = super()._entries(instance)
+            for entry in entries:
+                if self.index.keep_none is None and any(it is None for it in entry):
+                    index_key(entry)
+        except (AttributeError, TypeError, ValueError):
+            if self.index.keep_none is not None:
+                raise
+            return False
+        return bool(entries)
 
 
 def readers_of(name: str, index: Index) -> list[KeyReader]:

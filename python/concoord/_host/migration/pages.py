@@ -110,6 +110,8 @@ class MigratedPage(NamedTuple):
     objects: list[MigratedObject]
     items: list[MigratedItem]
     is_last: bool
+    is_renewal: bool
+    """Whether the upgrade is a renewal, which keeps the objects that violate an index."""
 
 
 class Upgrade(TypedDict):
@@ -237,7 +239,7 @@ def migrate_page(
             pair = migration.of_item(name, key, attribute, pickled)
             items[at] = MigratedItem(name, head + key, version, pair)
         rollback.end_record((class_name, head + key), direction)
-    return MigratedPage(class_name, header, objects, items, is_last)
+    return MigratedPage(class_name, header, objects, items, is_last, direction is Direction.RENEWAL)
 
 
 class _Migration:
