@@ -217,8 +217,17 @@ class Host:
         needs_renewal = sources is not None and (
             bool(ready_made_files.changed_in(files))
             or any(map(version5_indexes.awaits_rebuild, indexes))
+            or self._lacks_package_outlines(files)
         )
         return Loaded(interfaces, fingerprint, files, warnings, platform, needs_renewal)
+
+    def _lacks_package_outlines(self, files: dict[str, bytes]) -> bool:
+        """Return whether a release before 3.0 has installed this code, and it imports a package."""
+        # Later code may lack the outlines because of their size, which no renewal would change.
+        return code_notes.INDEX_ENTRIES not in files and any(
+            getattr(vars(it).get("__loader__"), "path", None) not in files
+            for it in self.hosted.imported.values()
+        )
 
     def _refuse_lost_state(self, files: dict[str, bytes]) -> None:
         own = (it for it in self.hosted.values() if not it.name.startswith("concoord."))

@@ -8,7 +8,8 @@
 //! release, and after the restore of an old backup.
 //!
 //! The same upgrade rebuilds the [indexes of earlier releases](Code::may_have_old_indexes), which lack some
-//! objects. A cluster with such indexes needs it even without ready-made classes.
+//! objects. A cluster with such indexes needs it even without ready-made classes. So does code of
+//! those releases that imports a package, since the renewal describes the classes of that package.
 //!
 //! # Steps
 //!

@@ -1,0 +1,28 @@
+"""Code of an earlier release needs a renewal if it imports a package, whose classes it describes."""
+
+import subprocess
+import sys
+
+import pytest
+
+from concoord._base.code_notes import INDEX_ENTRIES, PACKAGE_OUTLINES
+
+LOAD = """
+from concoord._host.code.classes import Classes
+from concoord._host.host import Host
+loaded = Host(Classes(), is_renewing={is_renewing}).load(["shop.Cart"], {sources!r}, "")
+print(loaded.needs_renewal, *loaded[2])
+"""
+
+
+@pytest.mark.parametrize(
+    ("imported", "is_renewing", "needs_renewal"),
+    [("attrs", False, True), ("json", False, False), ("attrs", True, False)],
+)
+def test_renewal_adds_the_outlines_of_packages(tmp_path, imported, is_renewing, needs_renewal):
+    sources = {"shop.py": f"import {imported}\nclass Cart:\n    def add(self): pass\n".encode()}
+    program = LOAD.format(is_renewing=is_renewing, sources=sources)
+    output = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, text=True)
+    answer, *files = output.split()
+    assert answer == str(needs_renewal)
+    assert (INDEX_ENTRIES in files) == (PACKAGE_OUTLINES in files) == is_renewing
