@@ -169,9 +169,15 @@ class Rules:
     sends_frozendicts: bool = _since(6)
     """A `frozendict` can be sent, and the values in its copy refuse changes."""
     refuses_mixed_keys: bool = _since(6)
-    """A key of another kind than the stored ones raises. In a reference, `7` equals `"7"`."""
+    """A new key or a searched value raises `TypeError` if the stored keys have another kind.
+
+    In a reference, searches and unique keys take `7` and `"7"` as the same parent.
+    """
     has_complete_searches: bool = _since(6)
-    """A search refuses an index that awaits its rebuild, and names the item of `each` in a row."""
+    """A search is refused if it might miss rows because its index awaits a rebuild.
+
+    The reply to a search with several pages also identifies the item of `each` in each row.
+    """
 
 
 def _of(version: int) -> Rules:

@@ -165,9 +165,7 @@ impl Process {
                     };
                     if let Some(class) = changed_class {
                         changes_class |= needed.package_rule() == PackageRule::Patch;
-                        format!(
-                            "{difference}, and the class {class} differs between these releases"
-                        )
+                        format!("{difference}, and the class {class} is new, changed or gone")
                     } else {
                         differs_by_patches |= is_patch;
                         difference.to_string()
