@@ -1,4 +1,4 @@
-"""Code of an earlier release needs a renewal if it imports a package, whose classes it describes."""
+"""Code of an earlier release that imports a package needs a renewal, which adds its outlines."""
 
 import subprocess
 import sys
