@@ -12,12 +12,15 @@ use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::address::Address;
-use crate::code_notes::INDEX_ENTRIES;
 use crate::error::ExternalError;
 use crate::fingerprint::{Fingerprint, RULE};
 use crate::interface::Interface;
 use crate::value::Value;
 use crate::worker::Salt;
+
+/// The note of all code from release 3.0 on. Without it, `None` in any attribute leaves an object out of
+/// an index.
+pub const INDEX_ENTRIES: &str = "concoord/notes/index_entries.py";
 
 /// Source files by their relative paths, such as `shop/rules.py`. Their total size is at most
 /// [`SOURCE_BYTES_MAX`](crate::limits::SOURCE_BYTES_MAX).

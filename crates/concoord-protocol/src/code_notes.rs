@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::code::{Code, READY_MADE_FOLDER, Sources};
+use crate::code::{Code, INDEX_ENTRIES, READY_MADE_FOLDER, Sources};
 
 const NOTES: &str = "concoord/notes/";
 
@@ -15,10 +15,6 @@ pub const RUN_MIGRATIONS: &str = "concoord/notes/run_migrations.py";
 
 /// The note with the digests of earlier versions of the source files. `concoord upgrade` writes it.
 pub const EARLIER_FILES: &str = "concoord/notes/earlier_files.py";
-
-/// The note of all code from release 3.0 on. Without it, `None` in any attribute leaves an object out of
-/// an index.
-pub const INDEX_ENTRIES: &str = "concoord/notes/index_entries.py";
 
 /// The folder of the *outlines*. An outline describes the classes of one module as data, such as the
 /// fields of a dataclass. With the outlines, objects can be converted although their old code no longer

@@ -239,7 +239,8 @@ impl HostedSteps {
             self.event_rules.push_back((number, StepRules { rules, catalog: Arc::clone(catalog) }));
         }
         self.last_step = unfinished.step;
-        self.had_due_timers |= matches!(step, HostedStep::Fire(1..));
+        // The step that ends an outage is no turn. It leaves no timer unfired.
+        self.had_due_timers |= matches!(step, HostedStep::Fire(1..u32::MAX));
         self.since_load.has_steps = true;
         if step.call().is_some() || self.since_load.had_parked_calls {
             self.since_load.answering_steps += 1;

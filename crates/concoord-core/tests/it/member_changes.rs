@@ -326,6 +326,8 @@ fn force_solo_is_refused_while_there_is_a_leader() {
 fn cluster_with_a_cut_off_follower(world: &mut World) -> usize {
     cluster(world, 3);
     check_calls(world);
+    // After `force-solo`, the two others live on, with another state at the same index.
+    world.expects_split_brain = true;
     let follower = world.follower();
     world.partition(follower, (follower + 1) % 3);
     world.partition(follower, (follower + 2) % 3);
