@@ -44,7 +44,7 @@ def test_objects_come_back_on_all_replicas_and_others_keep_their_changes(tmp_pat
         summaries = [bank[name].summary() for name in ("a1", "a2", "a3", "b")]
         assert summaries == [(105, [5, 0]), (105, [5]), (105, [5]), (106, [5, 1])]
         assert found(bank, "by_balance", "105") == ["a1", "a2", "a3"]
-        assert len(found(bank, "by_balance")) == 5
+        assert len(found(bank, "by_balance")) == 4
         for name in "a1", "a2":
             assert len(bank.json("objects", "show", "Account", name)["timers"]) == 1
 

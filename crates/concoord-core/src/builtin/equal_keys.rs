@@ -42,7 +42,7 @@ fn unify(value: &mut Value) {
 
 fn unified(value: &Value) -> Option<Value> {
     if let Value::DateTime(text) = value {
-        return moment(zones::without_name(text)).map(Value::DateTime);
+        return moment(zones::without_name(text), Value::DateTime);
     }
     let normal = value.normal_spelling()?;
     if let Value::Decimal(text) = normal {
@@ -51,15 +51,15 @@ fn unified(value: &Value) -> Option<Value> {
             digits.as_int().map(Value::from).or_else(|| digits.as_float().map(Value::Float));
         Some(other_type.unwrap_or_else(|| Value::Decimal(digits.to_string())))
     } else if let Value::Time(text) = normal {
-        moment(&format!("{SOME_DATE}{text}")).map(Value::Time)
+        moment(&format!("{SOME_DATE}{text}"), Value::Time)
     } else {
         None
     }
 }
 
-/// Returns a text for the moment of a date and a time; `None` if they have no offset. That text is no
-/// valid date or time, so no key of a Python client has it.
-fn moment(text: &str) -> Option<String> {
+/// Returns a value of this `kind` for the moment of a date and a time; `None` if they have no offset.
+/// Its text is no valid date or time, so no key of a Python client has it.
+fn moment(text: &str, kind: fn(String) -> Value) -> Option<Value> {
     let Value::DateTime(normal) = Value::DateTime(text.into()).normal_spelling()? else {
         return None;
     };
@@ -67,7 +67,7 @@ fn moment(text: &str) -> Option<String> {
     let has_fraction = normal.get(..MICROSECONDS_END).is_some_and(|it| it.get(19..20) == Some("."));
     let rest = normal.get(MICROSECONDS_END..).filter(|_| has_fraction).unwrap_or_default();
     let further = String::from_iter(rest.chars().take_while(char::is_ascii_digit));
-    Some(format!("@{}.{further}", instant(&normal)?))
+    Some(kind(format!("@{}.{further}", instant(&normal)?)))
 }
 
 #[cfg(test)]

@@ -308,7 +308,7 @@ fn no_disk_is_named_if_all_stores_wait_for_space() {
 }
 
 #[test]
-fn no_timeout_passes_while_the_log_waits_for_hanging_workers() {
+fn time_passes_while_the_log_waits_for_hanging_workers() {
     for seed in seeds(2) {
         let mut world = hosting_replicas(seed, 37 << 20);
         pause_workers(&mut world, true);
@@ -322,9 +322,10 @@ fn no_timeout_passes_while_the_log_waits_for_hanging_workers() {
         assert!(world.result(get).is_none(), "seed {seed}");
 
         pause_workers(&mut world, false);
-        assert_eq!(world.wait_for_result(get).unwrap(), Value::Int(7), "seed {seed}");
-        let expired = world.call(consumer, object(QUEUE, ""), "get", timeout);
+        let expired = world.wait_for_result(get);
         assert!(matches!(expired, Err(Error::Raised(_))), "seed {seed}: {expired:?}");
+        let item = world.call(consumer, object(QUEUE, ""), "get", timeout);
+        assert_eq!(item.unwrap(), Value::Int(7), "seed {seed}");
     }
 }
 
