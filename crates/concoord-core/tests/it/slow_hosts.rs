@@ -480,9 +480,10 @@ fn repairs_of_a_host_that_stays_slow_become_rarer() {
         assert!(world.now < 600 * SECOND, "{}", world.dump());
         append_for(&mut world, client, 1);
     }
-    // The lag grows by half a second in each second, so it reaches a minute after two minutes.
+    // The lag grows by a little more than half a second in each second, so it reaches a minute after
+    // about 110 seconds. The next comparison of the copies then finds it.
     let second = world.now / SECOND;
-    assert!(first < 75 && (120..200).contains(&(second - first)), "at {first} and {second} s");
+    assert!(first < 75 && (100..200).contains(&(second - first)), "at {first} and {second} s");
 }
 
 #[test]
