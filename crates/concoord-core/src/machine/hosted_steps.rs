@@ -240,7 +240,7 @@ impl HostedSteps {
         }
         self.last_step = unfinished.step;
         // The step that ends an outage is no turn. It leaves no timer unfired.
-        self.had_due_timers |= matches!(step, HostedStep::Fire(1..u32::MAX));
+        self.had_due_timers |= matches!(step, HostedStep::Fire(count @ 1..) if count < u32::MAX);
         self.since_load.has_steps = true;
         if step.call().is_some() || self.since_load.had_parked_calls {
             self.since_load.answering_steps += 1;

@@ -12,6 +12,7 @@
 mod undo_log;
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use bytes::Bytes;
 use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal, SessionId};
