@@ -45,6 +45,51 @@ SOURCES = {
                 self.stats.hit()  # shared
             def total(self): return self.stats.add(1)
     """,
+    "list in the body of a helper class": """
+        class Cart:
+            items = []
+        class Shop:
+            def __init__(self): self.cart, self.items = Cart(), []
+            def f(self):
+                self.cart.items.append(1)  # shared
+                self.cart.items += [1]  # shared
+                cart = Cart()
+                cart.items.append(1)  # shared
+    """,
+    "helpers with their own lists": """
+        import pydantic
+        class Base:
+            def __init__(self): self.rows = []
+        class Table(Base):
+            rows = []
+        class Cart:
+            items = []
+        class Model(pydantic.BaseModel):
+            tags: list[int] = []
+        @dataclasses.dataclass
+        class Page:
+            stats: Stats = Stats()
+        class Shop:
+            def __init__(self):
+                self.table, self.cart, self.model = Table(), Cart(), Model()
+                self.cart.items, self.page = [], Page(Stats())
+            def f(self):
+                self.table.rows.append(1)
+                self.cart.items.append(1)
+                self.model.tags.append(1)
+                self.page.stats.hits += 1
+    """,
+    "loops on one line": """
+        class Shop:
+            SIZES = [{"n": 0}]
+            def f(self):
+                for size in self.SIZES: size["n"] += 1  # shared
+                for size2 in copy.deepcopy(self.SIZES): size2["n"] += 1
+            @concoord.readonly
+            def g(self):
+                for loan in self.loans: loan.days += 1  # readonly
+                for days in self.days: days += 1
+    """,
     "counter of a class": """
         class Invoice:
             last = 0

@@ -222,7 +222,8 @@ def _looped_over(program: Program, variable: ast.Name) -> ast.expr | None:
     if len(bindings) != 1 or program.resolve(variable):
         return None
     for loop in program.enclosing(bindings[0], ast.For)[:1]:
-        if variable.lineno > (loop.iter.end_lineno or 0):
+        end = loop.iter.end_lineno or 0, loop.iter.end_col_offset or 0
+        if (variable.lineno, variable.col_offset) > end:
             match loop.target, loop.iter:
                 case target, ast.Call(ast.Attribute(items, "values")) if [target] == bindings:
                     return items

@@ -6,6 +6,7 @@ undoes its changes, and all objects see them until then.
 
 from __future__ import annotations
 
+import abc
 import ast
 import collections.abc
 import enum
@@ -13,7 +14,7 @@ import inspect
 import itertools
 import types
 from collections import defaultdict
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple
 
 from concoord._host.check.caches import FUNCTION_CACHES
 from concoord._host.check.calls import CONSTRUCTORS, methods_of
@@ -34,6 +35,7 @@ from concoord._host.check.program import (
     matches,
     value_of,
 )
+from concoord._values.kinds import fields_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -46,6 +48,8 @@ MUTABLE = r"list | dict | set | bytearray | (collections|itertools)\.\w+"
 SHALLOW_COPIES = r"dict | list | copy\.copy | collections\.(OrderedDict|deque)"
 _CONTAINERS = *MUTABLE_CONTAINERS, collections.abc.Iterator, types.SimpleNamespace
 _ANY_ITEM = "[]"
+_EMPTY_BASES = object, abc.ABC, Generic
+_DYNAMIC_ACCESS = r"setattr | vars | __dict__ | __setattr__"
 
 
 class _Place(NamedTuple):
@@ -114,6 +118,8 @@ class Shared:
         program, calls, root = self._program, self._calls, path[0]
         if any(calls.named_classes(it) for it in path if not program.resolve(it)):
             return True
+        if any(map(self._is_attribute_of_helper_class, path, path[1:])):
+            return True
         if _starts_in_self(path):
             return self._is_class_attribute(node, path[1])
         if isinstance(root, ast.Call):
@@ -136,6 +142,43 @@ class Shared:
         if name is None or not _holds_state(self._calls.class_attribute(attribute, name)):
             return False
         return not self._may_have_own(node, name)
+
+    def _is_attribute_of_helper_class(self, owner: ast.expr, part: ast.expr) -> bool:
+        """Return whether `self.cart.items` finds a changeable value of the class of `self.cart`."""
+        program, calls = self._program, self._calls
+        creator = owner.func if isinstance(owner, ast.Call) else calls.creator_of(owner)
+        if creator is None or not isinstance(part, ast.Attribute):
+            return False
+        classes = calls.named_classes(creator)
+        cls = program.defined_by(classes[0]) if classes else None
+        if cls is None or not _holds_state(inspect.getattr_static(cls, part.attr, None)):
+            return False
+        # A metaclass, a decorator or a library's base class may give each instance its own value.
+        is_plain = (
+            type(cls) in (type, abc.ABCMeta)
+            and all(is_local(it.__module__) for it in cls.__mro__ if it not in _EMPTY_BASES)
+            and all(program.marks(it) <= {"dataclasses.dataclass"} for it in classes)
+            and part.attr not in (fields_of(cls) or ())
+        )
+        return is_plain and not self._may_be_set(part.attr, classes)
+
+    def _may_be_set(self, name: str, classes: list[ast.ClassDef]) -> bool:
+        """Return whether any code may give an attribute to an instance of a helper class."""
+        program = self._program
+        used = itertools.chain(self._calls.nodes, *map(ast.walk, classes))
+        if any(matches(_DYNAMIC_ACCESS, _last_name(it)) for it in used):
+            return True
+        stores = [
+            node
+            for node, parent in program.parent.items()
+            if isinstance(node, ast.Attribute) and node.attr == name
+            if isinstance(node.ctx, ast.Store) and not isinstance(parent, ast.AugAssign)
+        ]
+        is_related = any(it in program.classes for it in classes)
+        return any(
+            is_related or not attribute_of_self(it) or program.classes_at(it) != program.classes
+            for it in stores
+        )
 
     def _may_have_own(self, node: ast.AST, name: str) -> bool:
         """Return whether an instance may have got its own attribute before a node runs."""
