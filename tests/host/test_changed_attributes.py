@@ -90,6 +90,30 @@ def test_rename_outside_of_the_constructor_needs_a_migration(upgrade, start):
     assert RENAMED in upgrade(account(start), account(start, "amount"))
 
 
+@pytest.mark.parametrize("start", ["def __init__(self): self.balance = 0", "balance = 0"])
+def test_rename_of_an_attribute_that_is_only_incremented_needs_a_migration(upgrade, start):
+    deposit = "\ndef deposit(self): self.{0} += 50; return self.{0}"
+    old = module(start + deposit.format("balance"))
+    new = module("amount = 0" + deposit.format("amount"))
+    assert RENAMED in upgrade(old, new)
+    assert upgrade(old, new + migration("self.amount = self.balance")) == 100
+    extended = "balance = visits = 0\ndef visit(self): self.visits += 1"
+    assert upgrade(old, module(extended + deposit.format("balance"))) == 100
+
+
+@pytest.mark.parametrize("is_frozen", [False, True])
+def test_renamed_field_of_a_data_class_names_the_migration(upgrade, is_frozen):
+    def with_field(name):
+        loan = f"@dataclasses.dataclass(frozen={is_frozen})\nclass Loan:\n    {name}: int = 0\n"
+        source = module("def deposit(self): self.loan = Loan(3)")
+        return source.replace("class Account", loan + "class Account")
+
+    old, new = with_field("days"), with_field("period")
+    assert "move the value in a method with @concoord.migration" in upgrade(old, new)
+    moved = new + migration("self.loan = Loan(self.loan.days)")
+    assert upgrade(old, moved, "self.loan.period") == 3
+
+
 def test_attribute_may_move_to_the_class_or_behind_a_property(upgrade):
     moved = account("{0} = 0\n        def __init__(self): self.tags = []")
     assert upgrade(account(), moved, "[self.deposit(), self.tags]") == [100, []]

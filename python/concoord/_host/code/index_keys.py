@@ -13,7 +13,7 @@ import typing
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._base import rules
-from concoord._base.index import keeps_none_at
+from concoord._base.index import indexes_of, keeps_none_at
 from concoord._base.ready_made import is_ready_made
 from concoord._concoord import index_key
 from concoord._host.code.load import LoadError
@@ -253,10 +253,10 @@ def _check_known(cls: Any, name: str) -> None:
     if name not in known:
         import difflib  # only for this mistake
 
-        similar = difflib.get_close_matches(name, sorted(known), 1)
-        advice = (
-            f"did you mean '{similar[0]}'?" if similar else "set it in __init__, or annotate it"
-        )
+        similar = difflib.get_close_matches(name, sorted(known - indexes_of(cls).keys()), 1)
+        advice = "set it in __init__, or annotate it. If it was renamed, change the Index"
+        if similar:
+            advice = f"did you mean '{similar[0]}'?"
         raise AttributeError(f"{cls.__name__} has no attribute '{name}': {advice}")
 
 
@@ -275,18 +275,29 @@ def _annotated_class(cls: type, name: str) -> type | None:
     return None
 
 
-def assigned_in(function: Any) -> set[str]:
-    """Return the attributes that a method assigns to its first parameter."""
+def assigned_in(function: Any, *, is_augmented: bool = False) -> set[str]:
+    """Return the attributes that a method assigns to its first parameter.
+
+    `is_augmented` selects statements such as `self.total += 1` instead of plain assignments.
+    """
     function = function.fset if type(function) is property else function
     is_function = type(function) is types.FunctionType
     code = getattr(inspect.unwrap(function), "__code__", None) if is_function else None
     if code is None or not code.co_argcount:
         return set()
     found, loaded = set(), None
+    is_copied = False
     for each in dis.get_instructions(code):
-        if each.opname == "STORE_ATTR" and loaded == code.co_varnames[0]:
+        is_self = loaded == code.co_varnames[0]
+        if is_augmented:
+            # Such a statement copies `self` on the stack, and then reads the old value.
+            is_found = is_copied and each.opname == "LOAD_ATTR"
+        else:
+            is_found = is_self and each.opname == "STORE_ATTR"
+        if is_found:
             found.add(each.argval)
         if each.opname != "EXTENDED_ARG":
+            is_copied = is_self and each.opname in ("COPY", "DUP_TOP")
             # One instruction may load two variables.
             loaded = each.argval[-1] if type(each.argval) is tuple and each.argval else each.argval
     return found

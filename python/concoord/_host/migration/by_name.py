@@ -435,7 +435,8 @@ def _check(instance: Any, change: Change) -> None:
 def _removed(cls: type, name: str) -> str:
     return (
         f"stored objects of {cls.__qualname__} have the field '{name}', which the new class lacks: "
-        "keep the field"
+        "if it was renamed, move the value in a method with @concoord.migration. Otherwise keep "
+        "the field"
     )
 
 

@@ -59,12 +59,13 @@ class Earlier(NamedTuple):
     @classmethod
     def of(cls, hosted: HostedClass) -> Earlier:
         """Describe a hosted class of this worker."""
+        changed = _assigned_anywhere(hosted.cls) | _assigned_anywhere(hosted.cls, is_augmented=True)
         return cls(
             numbers=set(hosted.migrations),
             attributes=assigned_by_class(hosted.cls),
             all_attributes=_assigned_anywhere(hosted.cls),
             hook=hook_of(hosted.cls),
-            defaulted={it for it in _assigned_anywhere(hosted.cls) if _has_default(hosted.cls, it)},
+            defaulted={it for it in changed if _has_default(hosted.cls, it)},
             containers={name: it.__name__ for name, it in containers_of(hosted.cls).items()},
         )
 
@@ -116,6 +117,7 @@ class Edit:
         old = self._earlier
         new = Earlier.of(self._hosted)
         self._lost |= _removed(old, new) - {name for name, _ in assigned_at_creation(cls)}
+        self._lost -= new.defaulted
         # `by_name.py` checks the declared fields, and a property stores nothing under its own name.
         gained = _removed(new, old).difference(fields_of(cls) or ())
         self._gained |= {it for it in gained if not _is_property(cls, it)}
@@ -257,7 +259,7 @@ def _delete(instance: Any, name: str) -> None:
 
 
 @functools.cache
-def _assigned_anywhere(cls: type) -> set[str]:
+def _assigned_anywhere(cls: type, *, is_augmented: bool = False) -> set[str]:
     """Return the attributes that any method of a class may set, except its migrations.
 
     Migrations don't count, because they still use the attribute names of older versions.
@@ -265,7 +267,7 @@ def _assigned_anywhere(cls: type) -> set[str]:
     migrations = [getattr(cls, MIGRATE, None), *migrations_of(cls).values()]
     members = (it for base in cls.__mro__ for it in vars(base).values())
     methods = (it for it in members if all(it is not other for other in migrations))
-    return {name for it in methods for name in assigned_in(it)}
+    return {name for it in methods for name in assigned_in(it, is_augmented=is_augmented)}
 
 
 def _has_default(cls: type, name: str) -> bool:
