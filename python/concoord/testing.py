@@ -212,8 +212,9 @@ class Cluster:
     `replicas` has a `Replica` for each process. Each replica has its own loopback address, if the
     system has several.
 
-    The start also runs `concoord check` on your classes. Its findings appear in the summary of
-    pytest, or else on standard error. The findings raise no exception and no warning.
+    The start also runs `concoord check` on your classes. If a finding means that a value would be
+    lost or stale, the replicas refuse the class, and the start fails. Other findings raise no
+    exception and no warning. They appear in the summary of pytest, or else on standard error.
     """
 
     def __init__(

@@ -109,6 +109,8 @@ def proxy_class(name: str) -> Any:
     cls = _class(interface_by_name(name), base_class(roles, Proxy, Holder), "proxy")
     for method in *roles.release_methods, *roles.releasing:
         setattr(cls, method, native(getattr(cls, method)))
+    if name == "Map":
+        cls.__setitem__ = cls.__delitem__ = _refuse_item_change
     return with_frozen_lookups(cls)
 
 
@@ -146,6 +148,13 @@ def _class(interface: Interface, base: type, package: str) -> Any:
 
 def _text(method: str) -> Callable[[Local], str]:
     return lambda local: str(local._call(method))  # noqa: SLF001 - `Local` is defined here
+
+
+def _refuse_item_change(*_: object) -> None:
+    raise TypeError(
+        "'Map' object does not support item assignment or deletion: "
+        "use put(key, value) or remove(key)"
+    )
 
 
 def _wait_for(self: Any, predicate: Callable[[], Any], timeout: Duration | None = None) -> Any:

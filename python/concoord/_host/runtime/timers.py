@@ -67,6 +67,8 @@ def call_later(seconds: Duration, method: str, /, *args: Any, **kwargs: Any) -> 
     check_timer("call_later", method)
     if not isinstance(method, str):
         raise TypeError("call_later needs the name of a method, as a str")
+    if isinstance(seconds, datetime):
+        raise TypeError("call_later needs a duration: for a datetime, use concoord.call_at")
     delay: Any = seconds if determinism.is_version_1() else to_seconds("seconds", seconds)
     due = scope.current.clock_ms + max(0, -int(-delay * 1000 // 1))
     return add_timer(min(due, DUE_MAX_MS), method, args, kwargs)
