@@ -49,6 +49,35 @@ def test_patch_release_is_converted_only_for_a_changed_class(project: Project, t
     assert "converted the objects to tea 1.0.2" in project.python("-c", SHOW).stderr
 
 
+def test_reinstalled_version_is_converted_only_for_a_changed_class(
+    project: Project, tea: Tea
+) -> None:
+    project.output(FILL)
+    for types, is_changed in (
+        (TYPES + "class Helper: ...", False),
+        (CHANGED_TYPES, True),
+        (CHANGED_TYPES, False),
+        (TYPES, True),
+    ):
+        tea.install_values("1.0.0", types)
+        done = project.python("-c", SHOW)
+        assert done.stdout == f"{FILLED}\n", done.stderr
+        if is_changed:
+            assert "converted the objects to tea 1.0.0+changed." in done.stderr
+        else:
+            assert not done.stderr
+    project.write("shop.py", TEA_SHOP + "\n    def new(self): return self.status.name\n")
+    assert project.output(OPEN + "print(cart.new())") == "PAID"
+
+
+def test_killed_folder_repeats_no_call_with_a_reinstalled_class(project: Project, tea: Tea) -> None:
+    kill_after_call(project, OPEN, "cart.fill()")
+    tea.install_values("1.0.0", CHANGED_TYPES)
+    assert "tea: 1.0.0 needed, 1.0.0+changed." in project.error(SHOW)
+    tea.install_values("1.0.0", TYPES)
+    assert project.output(SHOW) == FILLED
+
+
 def test_moved_classes_are_followed_up_and_down(project: Project, tea: Tea) -> None:
     tea.install("1.0.0", TYPES)
     project.output(FILL)

@@ -90,3 +90,23 @@ def test_running_cluster_converts_a_backup_and_its_objects(hosts: Cluster, tea: 
     hosts.ask("upgrade", *PATCH)
     hosts.ask("restore", "backup", "--replace")
     assert call(hosts.bootstrap, "show") == FILLED
+
+
+def test_reinstalled_version_needs_an_upgrade_only_for_a_changed_class(
+    hosts: Cluster, tea: Tea
+) -> None:
+    hosts.start(CART, 3)
+    call(hosts.bootstrap, "fill")
+    hosts.ask("snapshot", "save", "backup")
+    hosts.stop(2)
+    tea.install_values("1.0.0", CHANGED_TYPES)
+    assert hosts.launch(2, "replica").wait(60) == 1
+    assert "tea: 1.0.0 needed, 1.0.0+changed." in hosts.log(2)
+
+    tea.install_values("1.0.0", TYPES + "class Helper: ...")
+    hosts.serve([2])
+    tea.install_values("1.0.0", CHANGED_TYPES)
+    hosts.ask("upgrade", CART, "--python", sys.executable)
+    assert [call(it, "show") for it in hosts.addresses] == [FILLED] * 3
+    hosts.ask("restore", "backup", "--replace")
+    assert call(hosts.bootstrap, "show") == FILLED

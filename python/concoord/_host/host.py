@@ -19,7 +19,7 @@ from concoord._base.unrecorded import unrecorded_methods
 from concoord._concoord import JSON_MARK, Contents
 from concoord._host import arguments
 from concoord._host.arguments import Arguments
-from concoord._host.code import absent_classes, inherited_indexes, ready_made_files
+from concoord._host.code import absent_classes, builds, inherited_indexes, ready_made_files
 from concoord._host.json.methods import JsonMethods
 from concoord._host.json.results import plain, plain_outcome
 from concoord._host.old_versions import version5_indexes
@@ -193,10 +193,13 @@ class Host:
             self._refuse_lost_state(files)
             classes = {name: it.cls for name, it in self.hosted.items()}
             inherited_indexes.check(classes, files, self._installed)
+        present = builds.installed(fingerprint)
+        self._label_reinstalled(present, stored, has_same_files=sources is not None)
+        fingerprint |= {name: it["version"] for name, it in present.items()}
         if sources is None or self._is_converting or self._is_renewing:
             from concoord._host.migration import outlines  # most workers never need it
 
-            files = outlines.renewed(self.hosted, files)
+            files = outlines.renewed(self.hosted, files, present)
         if any(
             name not in files and versions.get(name, it) != it for name, it in fingerprint.items()
         ):
@@ -220,6 +223,23 @@ class Host:
             or self._lacks_package_outlines(files)
         )
         return Loaded(interfaces, fingerprint, files, warnings, platform, needs_renewal)
+
+    def _label_reinstalled(
+        self, present: dict[str, builds.Build], stored: dict[str, bytes], *, has_same_files: bool
+    ) -> None:
+        """Label each package that has the version of the `stored` code, but other classes."""
+        for name, former in builds.stored_in(stored).items():
+            build = present.get(name)
+            if build is None or build["version"] != builds.without_label(former["version"]):
+                continue
+            version = build["version"] = former["version"]
+            if build["digest"] != former["digest"]:
+                from concoord._host.migration import changed_packages  # most workers never need it
+
+                if changed_packages.changed_class(
+                    stored, {name: version}, self.hosted.imported, has_same_files=has_same_files
+                ):
+                    build["version"] = builds.with_new_label(version, build)
 
     def _lacks_package_outlines(self, files: dict[str, bytes]) -> bool:
         """Return whether a release before 3.0 has installed this code, and it imports a package."""

@@ -161,9 +161,7 @@ class Packages:
                 line = f"\n{file[len(prefix) :]},"
                 for package, record in self._records_in(folder).items():
                     if line in record:
-                        name, _, version = package.stem.rpartition("-")
-                        # Installers write the same name in different ways.
-                        return name.lower().replace("-", "_").replace(".", "_"), version
+                        return name_and_version(package)
         return None
 
     def _records_in(self, folder: str) -> dict[Path, str]:
@@ -174,6 +172,13 @@ class Packages:
                 record.parent: "\n" + record.read_text(errors="replace") for record in records
             }
         return self._records[folder]
+
+
+def name_and_version(information: Path) -> tuple[str, str]:
+    """Return the package that a `.dist-info` folder describes."""
+    name, _, version = information.stem.rpartition("-")
+    # Installers write the same name in different ways.
+    return name.lower().replace("-", "_").replace(".", "_"), version
 
 
 def _relative(name: str, module: ModuleType, file: str) -> str:

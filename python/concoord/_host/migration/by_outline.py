@@ -50,7 +50,7 @@ class OutlinedCode:
         outlines: list[Outline] = code_notes.outlines_in(notes)
         self._hosted = {name: it for outline in outlines for name, it in outline["hosted"].items()}
         self._described = Described.read(notes)
-        self._releases = Releases(code_notes.read(notes, code_notes.VERSIONS))
+        self._releases = Releases(code_notes.read(notes, code_notes.VERSIONS), notes)
         self._found: dict[tuple[str, str], tuple[Any, _Old | None]] = {}
 
     def earlier(self, hosted: HostedClass) -> Earlier:

@@ -12,6 +12,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from concoord._base import code_notes
+from concoord._host.code import builds
 from concoord._host.code.fingerprint import Packages
 from concoord._host.migration.package_outlines import Described
 from concoord._host.migration.shapes import is_nameless, is_same, shape_of, shapes_in
@@ -26,19 +27,27 @@ if TYPE_CHECKING:
 class Releases:
     """Compares the packages of this host with the `versions` in the fingerprint of other code."""
 
-    def __init__(self, versions: dict[str, str]) -> None:
-        """Take the entries of that fingerprint."""
+    def __init__(self, versions: dict[str, str], notes: dict[str, bytes]) -> None:
+        """Take the entries of that fingerprint, and the notes of that code."""
+        stored = builds.stored_in(notes)
+        present = builds.installed(
+            {name: builds.without_label(it) for name, it in versions.items()}
+        )
+        self._reinstalled = {
+            name for name, it in stored.items() if present.get(name, it)["digest"] != it["digest"]
+        }
         self._versions = versions
         self._packages = Packages()
 
     def former(self, module: str) -> tuple[str, str] | None:
-        """Return the package of an imported module with its other version, unless that is equal."""
+        """Return the package of an imported module with its other version, if the two differ."""
         file = getattr(sys.modules.get(module), "__file__", None)
         if (package := self._packages.owner(file or "")) is None:
             return None
         name, version = package
         former = self._versions.get(name, version)
-        return None if former == version else (name, former)
+        is_equal = builds.without_label(former) == version and name not in self._reinstalled
+        return None if is_equal else (name, former)
 
 
 def changed_class(
@@ -55,7 +64,7 @@ def changed_class(
     class whose pickles lack names, since no outline would tell these names after the next update.
     """
     with Apart():
-        releases = Releases(versions)
+        releases = Releases(versions, notes)
         updated = {name: it for name, it in imported.items() if releases.former(name)}
         packages = {name.partition(".")[0] for name in updated}
         described = Described.read(notes)

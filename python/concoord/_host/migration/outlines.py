@@ -25,6 +25,7 @@ from concoord._host.migration.shapes import Shape, shapes_in
 from concoord._host.runtime.determinism import Apart
 
 if TYPE_CHECKING:
+    from concoord._host.code.builds import Build
     from concoord._host.code.classes import Classes, HostedClass
     from concoord._host.code.installed import IndexDescription
 
@@ -49,7 +50,9 @@ class Outline(TypedDict):
     """The hosted classes by their full names."""
 
 
-def renewed(classes: Classes, sources: dict[str, bytes]) -> dict[str, bytes]:
+def renewed(
+    classes: Classes, sources: dict[str, bytes], builds: dict[str, Build]
+) -> dict[str, bytes]:
     """Return the stored files of the loaded code, with the outlines of that code.
 
     If that would exceed the limit of its size, it gets no outlines of packages, or none at all.
@@ -70,7 +73,7 @@ def renewed(classes: Classes, sources: dict[str, bytes]) -> dict[str, bytes]:
         for module, outline in outlines.items():
             code_notes.write(files, f"{code_notes.OUTLINES}{module.replace('.', '/')}.py", outline)
         complete = dict(files)
-        package_outlines.write(complete, own, classes.imported)
+        package_outlines.write(complete, own, classes.imported, builds)
     return next((it for it in (complete, files) if _size(it) <= SOURCE_BYTES_MAX), others)
 
 

@@ -23,6 +23,8 @@ from concoord._values.kinds import is_model, is_named_tuple
 if TYPE_CHECKING:
     from types import ModuleType
 
+    from concoord._host.code.builds import Build
+
 _CONSTANTS = type(None), bool, int, float, str, bytes, enum.Enum
 _EMPTY_CONTAINERS = list, dict, set, tuple
 
@@ -49,7 +51,12 @@ class Described(NamedTuple):
         return described
 
 
-def write(files: dict[str, bytes], own: list[ModuleType], imported: dict[str, ModuleType]) -> None:
+def write(
+    files: dict[str, bytes],
+    own: list[ModuleType],
+    imported: dict[str, ModuleType],
+    builds: dict[str, Build],
+) -> None:
     """Add the note about the `imported` modules that are not in `files`.
 
     `own` has the modules of the user.
@@ -73,7 +80,7 @@ def write(files: dict[str, bytes], own: list[ModuleType], imported: dict[str, Mo
                     described.defaults[name] = defaults
     text = json.dumps(described._asdict(), sort_keys=True, separators=(",", ":"))
     packed = binascii.b2a_base64(zlib.compress(text.encode()), newline=False).decode()
-    code_notes.write(files, code_notes.PACKAGE_OUTLINES, {"packed": packed})
+    code_notes.write(files, code_notes.PACKAGE_OUTLINES, {"packed": packed, "builds": builds})
 
 
 def _aliases(own: list[ModuleType], packages: dict[str, ModuleType]) -> dict[str, list[str]]:
