@@ -84,13 +84,18 @@ class ConcoordError(Exception):
 
 
 class ConcoordWarning(UserWarning):
-    """A call has run, but probably not as you intended, for example with a key of the wrong type.
+    """A call has run, but probably not as you intended.
 
     >>> import warnings
     >>> from concoord.exception import ConcoordWarning
+    >>> class Till:
+    ...     def __concoord_removing__(self):
+    ...         raise KeyError("a bug")
+    >>> till = LocalObjects(Till).get(Till)
+    >>> _ = concoord.create(till)
     >>> with warnings.catch_warnings():
     ...     warnings.simplefilter("error", ConcoordWarning)
-    ...     db.count(Order.by_customer, "bob", "500")  # the cents are stored as int
+    ...     concoord.remove(till, force=True)  # the hook has not done its work
     Traceback (most recent call last):
     concoord.exception.ConcoordWarning: ...
 

@@ -1,49 +1,40 @@
-"""Hosted classes for the searches that must find every row, and each only once."""
+"""Objects of a chosen size."""
+
+import select
 
 import concoord
 
 
-class Sender:
-    def touch(self):
-        pass
-
-
-@concoord.atomic
 class Parcel:
-    by_sender = concoord.Index("sender", "shipped", references=Sender)
-    by_shipped = concoord.Index("sender", "shipped", keep_none=False, references=Sender)
-    by_label = concoord.Index("sender", "label", unique=True, references=Sender)
-    by_code = concoord.Index("code", unique=True)
-    by_days = concoord.Index("days")
-    by_tag = concoord.Index(concoord.each("tags"), "days")
-
     def __init__(self):
-        self.sender = self.shipped = self.label = self.code = self.days = None
-        self.tags = []
+        self.content = b""
 
-    def set(self, **fields):
-        vars(self).update(fields)
+    def pack(self, size):
+        self.content = bytes(size)
 
-    @concoord.readonly
-    def shown(self):
-        return self.days
-
-    def delay(self):
-        self.days += 30
-
-
-@concoord.atomic
-class Depot:
-    __concoord_needs__ = Parcel, Sender
-
-    def fill(self, count):
-        for number in range(count):
-            concoord.get(Parcel, number).set(days=number % 20, tags=["a", "b"][: 1 + number % 2])
-
-    def delay_all(self):
-        for row in concoord.find(Parcel.by_days):
-            concoord.get(Parcel, row.name).delay()
+    def pack_generator(self):
+        self.content = (byte for byte in b"can't be pickled")  # concoord: ignore
 
     @concoord.readonly
-    def count_of(self, sender):
-        return concoord.count(Parcel.by_sender, sender)
+    def look(self):
+        return self.content
+
+    def hang(self):
+        select.select([], [], [])  # concoord: ignore
+
+    def announce(self):
+        concoord.emit(self.content)
+
+    @concoord.atomic
+    def pack_all(self, names, size):
+        for name in names:
+            concoord.get(Parcel, name).pack(size)
+
+    @concoord.atomic
+    def remove_all(self, names):
+        for name in names:
+            concoord.remove(concoord.get(Parcel, name))
+
+    def __concoord_removing__(self):
+        if concoord.object_name() == "kept":
+            raise concoord.exception.RefusedError("it is needed")

@@ -113,7 +113,8 @@ def test_numbers_of_numpy_are_the_same_keys_as_those_of_python(db):
     assert db.count(Note.by_member, number) == 0
 
 
-def test_default_object_may_have_a_key_of_numpy(session):
+def test_constructor_may_set_a_key_of_numpy(session):
+    concoord.create(session.get(Gauge))
     assert [row.name for row in session.find(Gauge.by_level, 3)] == [""]
 
 

@@ -128,15 +128,17 @@ def test_validator_may_change_a_type_only_with_the_option_of_the_page() -> None:
 
 
 def test_filter_turns_a_warning_into_an_exception() -> None:
-    Path("sales.py").write_text(example_with("indexes", "# sales.py"))
-    filling = example_with("indexes", 'db.get(Order, "o1", customer=')
-    search = """
+    Path("broken.py").write_text("class Till:\n    def __concoord_removing__(self): raise KeyError")
+    removal = """
+import broken, concoord
+till = concoord.open("./data", broken).get(broken.Till)
+concoord.create(till)
 try:
-    list(db.find(Order.by_price, "500"))
+    concoord.remove(till, force=True)
 except ConcoordWarning:
     print("raised")
 """
-    assert run_program(example_with("python", "simplefilter"), filling, search) == "raised\n"
+    assert run_program(example_with("python", "simplefilter"), removal) == "raised\n"
 
 
 def test_user_of_a_desk_is_listed_as_its_holder() -> None:

@@ -90,7 +90,7 @@ def test_dev_keeps_its_data_and_stops_at_breakpoints(project: Project) -> None:
     with contextlib.closing(Terminal(command, project.folder)) as terminal:
         printed = terminal.read_until("Its data stays in data")
         code = re.search(r"import concoord.*?\r\n\r\n", printed, re.DOTALL)[0]
-        code = code.replace('cls="shop.Cart"', 'cls="shop.Cart", name="ada"')
+        code = code.replace("db.get(Cart)", 'db.get(Cart, "ada")')
         with project.running(code) as program:
             assert program.ask("cart.show()") == "['tea']"
             terminal.type("item.upper()\ncontinue\n")
@@ -107,7 +107,7 @@ def test_dev_hosts_a_module_prints_code_that_runs_and_each_print_once(project: P
         code = re.search(r"import concoord.*?\n\n", dev.output, re.DOTALL)[0]
         assert "concoord.create(room, size)" in code
         code += "concoord.create(room, 3); room.grow(); room.count()"
-        subprocess.run([sys.executable, "-c", code], check=True)
+        subprocess.run([sys.executable, "-c", code], cwd=project.folder, check=True)
         until(lambda: "counted" in dev.log())
 
         project.write("shop.py", SHOP + ROOM + "class Till: ...")

@@ -10,7 +10,7 @@ import uuid
 from decimal import Decimal
 
 import pytest
-from parcels import Depot, Parcel, Sender
+from consignments import Depot, Parcel, Sender
 from support.browser import gateway
 from support.paths import CONCOORD
 
@@ -170,7 +170,7 @@ def test_loop_in_asyncio_meets_each_row_once(replicas, session):
     async def loop():
         met = collections.Counter()
         with contextlib.closing(aio.Session(replicas.address)) as db:
-            async for row in db.find("parcels.Parcel.by_tag"):
+            async for row in db.find("consignments.Parcel.by_tag"):
                 met[row.name] += 1
                 assert met.total() <= 45
                 await db.get(Parcel, row.name).delay()

@@ -393,8 +393,8 @@ class Host:
         """Add advice to the exception with which `__concoord_removing__` has stopped a removal."""
         note = (
             "The object is not removed, because __concoord_removing__ has not succeeded. To remove "
-            "it all the same, use force=True, or --force in the command. An erasure has deleted its "
-            "history nevertheless."
+            "it all the same, use force=True, or --force in the command. An erasure has deleted "
+            "its history nevertheless."
         )
         # This does what `add_note` does, but also works for a frozen exception.
         vars(error)["__notes__"] = [*vars(error).get("__notes__", ()), note]
