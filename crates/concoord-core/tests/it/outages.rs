@@ -247,7 +247,7 @@ fn lease_of_etcd_starts_again_after_an_outage() {
         let mut world = three_hosts(seed);
         let ask = |world: &mut World, method, arguments: &[i64]| {
             let (client, keys) = (world.client(), object(KEYSPACE, "etcd"));
-            let arguments = arguments.iter().copied().map(Value::Int).collect();
+            let arguments = Vec::from_iter(arguments.iter().copied().map(Value::Int));
             world.call(client, keys, method, arguments).unwrap()
         };
         ask(&mut world, "grant", &[40, 7]);
