@@ -39,6 +39,23 @@ def test_values_keep_their_names_up_and_down(project: Project, tea: Tea, version
         assert (project.data / f"concoord-open/converted-{number}").exists()
 
 
+@pytest.mark.parametrize("module", ["tea", "money"], ids=["directly", "through_own_module"])
+def test_package_that_only_a_method_imports_is_converted(
+    project: Project, tea: Tea, module: str
+) -> None:
+    shop = TEA_SHOP.replace("concoord, tea", "concoord")
+    shop = shop.replace("def fill(self):", f"def fill(self):\n        import {module} as tea")
+    project.write("shop.py", shop + "\n    def unused(self): import not_installed\n")
+    project.write("money.py", "from tea import Point, Price, Status")
+    project.output(FILL)
+    tea.install_values("1.0.1", CHANGED_TYPES)
+    done = project.python("-c", SHOW)
+    assert done.stdout == f"{FILLED}\n", done.stderr
+    assert "converted the objects to tea 1.0.1. " in done.stderr
+    done = project.python("-c", SHOW)
+    assert (done.stdout, done.stderr) == (f"{FILLED}\n", "")
+
+
 def test_patch_release_is_converted_only_for_a_changed_class(project: Project, tea: Tea) -> None:
     project.output(FILL)
     tea.install_values("1.0.1", TYPES + "class Helper: ...")
@@ -119,7 +136,7 @@ def test_earlier_release_drops_only_defaults(project: Project, tea: Tea, head: s
 
 
 def test_class_without_an_outline_is_refused_with_a_way_out(project: Project, tea: Tea) -> None:
-    lazy = TEA_SHOP.replace("def fill(self):", "def fill(self):\n        import tea.late")
+    lazy = TEA_SHOP.replace("def fill(self):", "def fill(self):\n        __import__('tea.late')")
     lazy = lazy.replace("tea.Status", "tea.late.Status")
     project.write("shop.py", lazy)
 

@@ -15,7 +15,7 @@ VECTORS = """
 {}
 class Vectors:
     def product(self):
-        import numpy
+        numpy = __import__("numpy")  # the worker would load a statement's module in advance
         values = numpy.random.default_rng(1).random((20, 200_000))
         return [float(it @ it) for it in values]
 """

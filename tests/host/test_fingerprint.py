@@ -119,6 +119,36 @@ def test_lazy_imports_are_compared_unless_release_2_1_has_stored_the_code(
     assert load(files)[0].keys() == {"Python", *files}
 
 
+def test_imports_of_methods_are_compared_unless_release_2_4_has_stored_the_code(
+    tmp_path: Path,
+) -> None:
+    for name in "pricing", "needed", "server":
+        install(tmp_path, name, "1.0", "")
+    install(tmp_path, "broken", "1.0", "import needed\nraise RuntimeError")
+    source = (
+        b"def main(): import server\n"
+        b"def price(): import pricing\n"
+        b"class Till:\n"
+        b"    def total(self): return price()\n"
+        b"    def other(self): import absent, broken, json\n"
+    )
+    (tmp_path / "till.py").write_bytes(source)
+
+    def load(sources: dict[str, bytes] | None) -> tuple[dict[str, str], dict[str, bytes]]:
+        program = (
+            "from concoord._host.code.classes import Classes\n"
+            f"print(Classes().load(['till.Till'], {sources})[1][1:])"
+        )
+        return eval(subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path))
+
+    new, stored = load(None)
+    assert new.keys() == {"Python", "till.py", "pricing", "needed", "concoord/method_imports.py"}
+    assert load({file: it for file, it in stored.items() if not is_note(file)})[0] == new
+    assert load({"till.py": source})[0].keys() == {"Python", "till.py"}
+    (tmp_path / "sitecustomize.py").write_text("import pricing\n")
+    assert code(tmp_path, "till.Till") == new
+
+
 def test_zipped_modules_and_bytecode_are_compared_by_contents(tmp_path: Path) -> None:
     source = make_shop(tmp_path / "source")
     with zipfile.ZipFile(tmp_path / "shop.zip", "w") as archive:

@@ -115,7 +115,8 @@ def test_method_imports_modules_that_have_no_bytecode_from_version_2_on(
 
 
 def test_result_does_not_depend_on_the_call_that_first_imports_a_module(tmp_path: Path) -> None:
-    late = "import numpy.random, random, time\nVALUES = random.random(), time.time()"
+    # The worker would load the package of an import statement in advance.
+    late = "import random, time\n__import__('numpy.random')\nVALUES = random.random(), time.time()"
     (tmp_path / "late.py").write_text(late)
     body = "import random; a = random.random(); import late; return a, random.random(), late.VALUES"
     with host(tmp_path, body) as old, host(tmp_path, body) as restarted:

@@ -5,5 +5,6 @@ alarm stops an installation, so these rules report only what the source and the 
 show. They run none of the user's code.
 
 `program` reads the source, `calls` selects what runs during a call, and `changes` tells which
-values an expression changes. The rules are in `shared`, `reads` and `caches`.
+values an expression changes. The rules are in `shared`, `reads` and `caches`. `imports` is no
+rule: it finds the packages that a call may import.
 """

@@ -26,7 +26,7 @@ from concoord._base.interface import (
     wants_command,
 )
 from concoord._base.numbered_migrations import migrations_of
-from concoord._host.code import absent_classes, renames, signatures
+from concoord._host.code import absent_classes, method_imports, renames, signatures
 from concoord._host.code.facets import Facets
 from concoord._host.code.fingerprint import fingerprint, imported_since, references
 from concoord._host.code.importer import Importer
@@ -345,6 +345,12 @@ class Classes(dict[str, HostedClass]):
         self.resolve_references()
         classes = list(self.values())
         lazy.load(importer.sources, {it.__name__ for it in self.modules()}, is_new=sources is None)
+        importer.finish()
+        if sources is None:
+            own = (it for it in classes if not it.absent and not it.name.startswith("concoord."))
+            method_imports.write(importer.sources, [it.cls for it in own])
+        # A listed module counts even if a debugger or a `.pth` file has imported it before.
+        before -= method_imports.load(importer.sources)
         modules = self.imported = imported_since(before)
         found = {name for module in modules.values() for name in references(module)}
         # Add the modules of the classes, since `modules` lacks the examples in `concoord.object`.
@@ -355,7 +361,6 @@ class Classes(dict[str, HostedClass]):
             if getattr(it.__loader__, "path", None) in importer.sources
         )
         sentinels.find_in({*stored, *self.modules()})
-        importer.finish()
         if asked is not None and sources is None:
             asked.write(importer.sources, [hosted.cls for hosted in classes])
         renames.install(importer.sources)
