@@ -539,21 +539,21 @@ class Broken:
         raise LookupError
 
 
-def test_hook_that_fails_does_not_keep_its_object() -> None:
+def test_hook_that_fails_does_not_stop_a_forced_removal() -> None:
     objects = LocalObjects(Broken)
     assert not objects.remove(Broken)
     objects.get(Broken).touch()
-    with pytest.warns(ConcoordWarning), pytest.raises(LookupError):
-        objects.remove(Broken)
+    with pytest.warns(ConcoordWarning):
+        concoord.remove(objects.get(Broken), force=True)
     assert objects.names(Broken) == objects.emitted(Broken) == []
 
 
-def test_hook_that_fails_does_not_undo_a_transaction() -> None:
+def test_forced_removal_does_not_undo_a_transaction() -> None:
     objects = LocalObjects(Broken)
     objects.get(Broken).touch()
     with pytest.warns(ConcoordWarning), objects.transaction():  # noqa: PT031 - it ends with the block
         objects.get(Broken, "other").touch()
-        objects.remove(Broken)
+        concoord.remove(objects.get(Broken), force=True)
     assert objects.names(Broken) == ["other"]
     with pytest.raises(LookupError):
         objects.advance()
@@ -605,12 +605,12 @@ class Talkative(Broken):
         concoord.emit(bytes(5 << 20))
 
 
-def test_hook_that_exceeds_a_limit_does_not_keep_its_object() -> None:
+def test_hook_that_exceeds_a_limit_keeps_its_object() -> None:
     objects = LocalObjects(Talkative)
     objects.get(Talkative).touch()
-    with pytest.warns(ConcoordWarning), pytest.raises(TooLargeError):
+    with pytest.raises(TooLargeError):
         objects.remove(Talkative)
-    assert objects.names(Talkative) == []
+    assert objects.names(Talkative) == [""]
 
 
 class Closing(Broken):

@@ -139,6 +139,8 @@ def test_mistakes_change_nothing(site: Classes) -> None:
     assert "it has Cart" in site.error("upgrade", "shop.Cart", "shop.Crat")
     assert "write module.Cart" in site.error("upgrade", "Cart")
     assert "concoord.object.stack.Stack" in site.error("upgrade", "Stack")
+    with site.connect("chat.Room") as room:
+        concoord.create(room)
     assert "--delete-objects" in site.error("upgrade", "--remove", "Room", "--dry-run")
     assert "is built in" in site.error("upgrade", "--remove", "Lock")
     assert "no hosted class" in site.error("upgrade", "--rename", "chat.Rom=chat.Room")

@@ -9,13 +9,14 @@ import functools
 import http
 import uuid
 from decimal import Decimal
+from unittest import mock
 
 from fuzzing.inputs import Input
 
 import concoord
 from concoord._base.search import Search
 from concoord._concoord import sort_key
-from concoord._host.runtime import search_results
+from concoord._host.runtime import key_kinds, search_results
 from concoord._host.runtime.cursors import cursor_at
 from concoord.testing import LocalObjects
 
@@ -52,9 +53,11 @@ class Entry:
 @functools.cache
 def entries():
     objects = LocalObjects(Entry)
-    for group, keys in GROUPS.items():
-        for number, key in enumerate(keys):
-            entry = objects.get(Entry, f"{group}/{number}", group=group, key=key)
+    # A migration or an earlier release may leave keys of several kinds.
+    with mock.patch.object(key_kinds, "report"):
+        for group, keys in GROUPS.items():
+            for number, key in enumerate(keys):
+                entry = objects.get(Entry, f"{group}/{number}", group=group, key=key)
     return entry
 
 
