@@ -286,7 +286,7 @@ def test_classes_are_listed_and_their_source_is_written(site: Classes) -> None:
         "name": "chat.Channel",
         "kind": "hosted",
         "default": True,
-        "objects": 2,
+        "objects": 1,
         "former_names": ["chat.Room"],
     }
     ready_made = {f"concoord/object/{it}.py" for it in ("schedule", "_timetable", "_migrations")}
@@ -294,7 +294,7 @@ def test_classes_are_listed_and_their_source_is_written(site: Classes) -> None:
     assert site.json("status")["classes"] == ["chat.Channel", "shop.Cart", SCHEDULE]
     assert f" hosts chat.Channel, shop.Cart, {SCHEDULE}\n" in site.run("status")[0]
     row = site.run("classes")[0].splitlines()[1].split()
-    assert row == ["chat.Channel", "hosted,", "default", "2", "chat.Room"]
+    assert row == ["chat.Channel", "hosted,", "default", "1", "chat.Room"]
     assert not site.json("upgrade", "Cart", where="copy")["upgraded"]
     assert "differs" in site.error("classes", "--write", "../0", code=1)
     assert (site.folder / "0/chat.py").read_text() == ROOM

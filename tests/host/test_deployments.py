@@ -45,6 +45,7 @@ def write(folder, edits):
 @pytest.fixture(scope="module")
 def described():
     with WorkerProcess(INVOICE) as old:
+        old.call("__concoordcreate__")
         _, listed = old.snapshot()[INVOICE][b"t"]
         return old.snapshot(lambda number: frames.describe_types(number, INVOICE, listed))
 

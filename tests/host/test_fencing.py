@@ -59,8 +59,7 @@ def test_call_runs_only_while_its_token_is_valid(worker) -> None:
 
 def test_refused_call_creates_neither_object(worker) -> None:
     assert worker.apply(guarded(1)) == [Fenced('Lease "a"', 1)]
-    # The default object exists from the start.
-    assert (stored_names(worker, LEASE), stored_names(worker, PAGE)) == ([b""], [])
+    assert (stored_names(worker, LEASE), stored_names(worker, PAGE)) == ([], [])
 
 
 def test_tokens_of_one_step_differ_and_grow_across_removal_restart_and_upgrade(worker) -> None:
