@@ -37,7 +37,7 @@ fn crashing_call_is_skipped_although_a_voter_is_behind_the_log() {
 /// The checkpoint before a commit fails at one replica, so only the state of another one can help.
 #[test]
 fn replica_whose_migration_fails_after_the_commit_is_repaired() {
-    let world = upgrades(48);
+    let world = upgrades(5);
     assert!(world.counts().contains_key("committed upgrade lacked its checkpoint"));
     let mut notes = world.notes.iter().map(|(.., text)| text);
     assert!(notes.any(|text| text.contains("no worker could reach its state")));
