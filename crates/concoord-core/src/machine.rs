@@ -286,6 +286,17 @@ impl Machine {
 
 /// Applying the log.
 impl Machine {
+    /// Takes from the entry that is about to be applied what its timers already need.
+    pub(crate) fn prepare(&mut self, times: Times, commands: &[Command]) {
+        if commands.iter().any(Command::ends_outage) {
+            self.note_end_of_outage();
+        }
+        self.set_times(times);
+        if let Some(Command::Salt(salt)) = commands.first() {
+            self.set_salt(*salt);
+        }
+    }
+
     /// Sets the times of the entry that is about to be applied. They never decrease: the leader
     /// may have proposed the entry before it had applied the last ones of its predecessor.
     pub(crate) fn set_times(&mut self, times: Times) {
@@ -313,9 +324,10 @@ impl Machine {
             self.state.skip_steps_lost_by_force();
         }
         self.state.events.advance(self.state.monotonic_ms());
-        let outage_start_ms = self.outage_start_ms.take();
-        if let Some(start_ms) = outage_start_ms {
-            self.state.idempotency_keys.postpone(self.state.clock_ms.saturating_sub(start_ms));
+        let outage_ms =
+            self.outage_start_ms.take().map(|start| self.state.clock_ms.saturating_sub(start));
+        if let Some(length_ms) = outage_ms {
+            self.state.idempotency_keys.postpone(length_ms);
         }
         self.state.idempotency_keys.expire(self.state.clock_ms);
         let Self { state, objects, steps, recorder, .. } = self;
@@ -328,8 +340,8 @@ impl Machine {
             let ended = std::mem::take(&mut at.state.restores.unreleased);
             release_sessions(at, objects, steps, &ended);
         }
-        if outage_start_ms.is_some() {
-            objects.end_outage(at);
+        if let Some(length_ms) = outage_ms {
+            objects.end_outage(at, length_ms);
         }
         objects.fire_due(at);
         if at.state.containment.due().is_some_and(|due| due <= at.state.clock_ms) {
@@ -600,7 +612,10 @@ impl Machine {
 
     /// Whether anything waits for a time, or an unfinished step may set a timer.
     pub(crate) fn may_have_timers(&self) -> bool {
-        self.due().or(self.keys_due()).is_some() || self.steps.count() > 0 || self.state.is_paused()
+        self.due().is_some()
+            || self.keys_due().is_some()
+            || self.steps.count() > 0
+            || self.state.is_paused()
     }
 
     /// Returns the same time as an entry would contain it.

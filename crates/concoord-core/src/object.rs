@@ -334,9 +334,9 @@ pub trait Object: Restore + Send {
     #[doc(hidden)]
     fn skip_lost_steps(&mut self, _last_step: u64, _context: &mut Context<'_>) {}
 
-    /// Tells etcd's keys that an outage has ended. This precedes the timers that are due.
+    /// Tells etcd's keys that an outage of this length has ended. This precedes the timers that are due.
     #[doc(hidden)]
-    fn end_outage(&mut self, _context: &mut Context<'_>) {}
+    fn end_outage(&mut self, _length_ms: u64, _context: &mut Context<'_>) {}
 
     /// Returns whether the class calls [`Context::notify`]. If not, a watch is refused.
     fn sends_changes(&self) -> bool {

@@ -24,6 +24,9 @@ pub const OUTLINES: &str = "concoord/notes/outlines/";
 /// The note with the description of each [absent](Code::is_absent) class.
 pub const ABSENT_CLASSES: &str = "concoord/notes/absent_classes.py";
 
+/// The list of the packages that only methods import. This file defines no class.
+const METHOD_IMPORTS: &str = "concoord/method_imports.py";
+
 /// Precedes the names of the old code's notes, which a worker gets for a conversion.
 const OF_OLD_CODE: &str = "concoord/notes/old/";
 
@@ -45,7 +48,9 @@ impl Code {
     pub fn has_outlines_for(&self, new: &Self) -> bool {
         let is_known = |(file, text): (String, Bytes)| {
             let module = file.trim_end_matches(".py").trim_end_matches("/__init__");
-            self.has_outline(module) || new.sources.get(&file).is_none_or(|it| *it == text)
+            file == METHOD_IMPORTS
+                || self.has_outline(module)
+                || new.sources.get(&file).is_none_or(|it| *it == text)
         };
         self.has_outlines() && self.python_files().into_iter().all(is_known)
     }

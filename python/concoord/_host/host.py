@@ -194,7 +194,10 @@ class Host:
             classes = {name: it.cls for name, it in self.hosted.items()}
             inherited_indexes.check(classes, files, self._installed)
         present = builds.installed(fingerprint)
-        self._label_reinstalled(present, stored, has_same_files=sources is not None)
+        # An upgrade to the same files must find the labels that the replicas find.
+        own = (it for it in files if not code_notes.is_note(it))
+        has_same_files = sources is not None or all(stored.get(it) == files[it] for it in own)
+        self._label_reinstalled(present, stored, has_same_files=has_same_files)
         fingerprint |= {name: it["version"] for name, it in present.items()}
         if sources is None or self._is_converting or self._is_renewing:
             from concoord._host.migration import outlines  # most workers never need it

@@ -194,11 +194,9 @@ impl Object for Keyspace {
         self.schedule_collection(context);
     }
 
-    /// No client could renew its lease during the outage, so all leases start again, as in etcd.
-    fn end_outage(&mut self, context: &mut Context<'_>) {
-        for id in self.leases.ids().collect::<Vec<_>>() {
-            self.leases.renew(id, &mut self.records, context);
-        }
+    /// No client could renew its lease during the outage, so that time does not count.
+    fn end_outage(&mut self, length_ms: u64, context: &mut Context<'_>) {
+        self.leases.postpone(length_ms, &mut self.records, context);
     }
 
     fn skip_lost_steps(&mut self, last_step: u64, context: &mut Context<'_>) {

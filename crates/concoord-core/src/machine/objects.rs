@@ -458,12 +458,12 @@ impl Objects {
         });
     }
 
-    /// Tells each keyspace that an outage has ended.
-    pub(super) fn end_outage(&mut self, at: &mut Applying<'_>) {
+    /// Tells each keyspace that an outage of this length has ended.
+    pub(super) fn end_outage(&mut self, at: &mut Applying<'_>, length_ms: u64) {
         let keyspaces = at.state.directory.of_class(keyspace::CLASS, Bound::Unbounded);
         for object in Vec::from_iter(keyspaces.map(|(_, id)| id)) {
             self.step_without_reply(at, object, CallId::default(), |keys, context| {
-                keys.end_outage(context);
+                keys.end_outage(length_ms, context);
             });
         }
     }

@@ -77,18 +77,12 @@ impl Replica {
         let at_commit = self.upgrades.at_commit(self.base.facts());
         let has_changes = !commands.iter().all(Command::only_advances_time);
         let step_before = self.base.machine.steps().last_step();
-        if commands.iter().any(Command::ends_outage) {
-            self.base.machine.note_end_of_outage();
-        }
-        self.base.machine.set_times(times);
+        self.base.machine.prepare(times, &commands);
         // A leader that has proposed commands in its term has seen to the salt.
         let consensus = self.base.facts().consensus;
         let follows = consensus.leader().is_some() && !consensus.is_leader();
         if follows && term == consensus.term() && !commands.is_empty() {
             self.requests.note_following();
-        }
-        if let Some(Command::Salt(salt)) = commands.first() {
-            self.base.machine.set_salt(*salt);
         }
         let is_renewing = self.base.facts().is_renewing();
         let (machine, mut effects) = self.machine_at(index);

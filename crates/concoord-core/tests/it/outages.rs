@@ -242,7 +242,7 @@ fn outage_ends_no_session() {
 }
 
 #[test]
-fn lease_of_etcd_starts_again_after_an_outage() {
+fn lease_of_etcd_pauses_during_an_outage() {
     for (seed, outage) in seeds(40).zip(Outage::ALL.into_iter().cycle()) {
         let mut world = three_hosts(seed);
         let ask = |world: &mut World, method, arguments: &[i64]| {

@@ -8,7 +8,7 @@ from clients import Grpc, outcome
 from servers import wait_for
 
 
-def test_local_reads_go_on_watchers_are_sent_away_and_leases_start_again(cluster):
+def test_local_reads_go_on_watchers_are_sent_away_and_leases_stand_still(cluster):
     survivor = (cluster.leader() + 1) % 3
     others = [i for i in range(3) if i != survivor]
     with contextlib.closing(Grpc(cluster.addresses[survivor])) as client:
@@ -18,7 +18,8 @@ def test_local_reads_go_on_watchers_are_sent_away_and_leases_start_again(cluster
             {"create_request": {"key": b"a"}}, metadata=[("hasleader", "true")], timeout=60
         )
         assert next(watch)["created"]
-        wait_for("the lease to age", lambda: ttl(client) < 98)
+        before = wait_for("the lease to age", lambda: (left := ttl(client)) < 98 and left)
+        start = time.monotonic()
         for i in others:
             cluster.kill(i)
 
@@ -31,11 +32,10 @@ def test_local_reads_go_on_watchers_are_sent_away_and_leases_start_again(cluster
         mixed = {"success": [{"request_range": local}, {"request_range": {"key": b"a"}}]}
         assert client.call("Txn", mixed)["code"] == grpc.StatusCode.UNAVAILABLE.value[0]
 
-        restart = time.monotonic()
         for i in others:
             cluster.start_replica(i)
         cluster.wait_until_whole()
-        assert ttl(client) > 100 - (time.monotonic() - restart) - 2
+        assert 0 <= before - ttl(client) < time.monotonic() - start - 7
 
 
 def ttl(client):

@@ -139,6 +139,22 @@ impl Leases {
         Some(ttl_seconds)
     }
 
+    /// Lets all leases end this much later.
+    pub(super) fn postpone(
+        &mut self,
+        delay_ms: u64,
+        records: &mut Records,
+        context: &mut Context<'_>,
+    ) {
+        for (id, lease) in &mut self.0 {
+            let id = id.cast_unsigned();
+            lease.end_ms = lease.end_ms.saturating_add(delay_ms);
+            context.set_timer(id, lease.end_ms);
+            records.remove((LEASE_RECORDS, id));
+            records.add((LEASE_RECORDS, id), lease.record());
+        }
+    }
+
     fn start(&mut self, id: i64, lease: Lease, records: &mut Records, context: &mut Context<'_>) {
         let lease =
             Lease { end_ms: context.after(lease.ttl_seconds.unsigned_abs() * 1000), ..lease };

@@ -183,13 +183,6 @@ impl OldState {
         let catalog =
             Catalog { default_class: default_class.into(), code: self.code, ..Catalog::default() };
         State {
-            rewound_ms: 0,
-            origin_ms: None,
-            salt: None,
-            restores: Default::default(),
-            containment: Default::default(),
-            previous_code: None,
-            erasures: 0,
             view: self.view,
             sessions: self.sessions,
             time_ms: self.time_ms,
@@ -210,6 +203,7 @@ impl OldState {
             directory,
             catalog: Arc::new(catalog),
             upgrade,
+            ..State::default()
         }
     }
 }

@@ -106,9 +106,11 @@ impl CatchUp {
         (has_moved && state.counts_outages()).then_some(Command::SetOrigin(origin_ms))
     }
 
-    /// Returns the command that fires the timers of an outage, if it is needed.
-    pub(crate) fn firing(&self) -> Option<Command> {
-        self.must_fire.then_some(Command::END_OUTAGE)
+    /// Returns the command that fires the timers of an outage, if it is needed. While writes wait, only
+    /// an entry that `has_verdict` advances the time, and it must not expire what pauses during an outage.
+    pub(crate) fn firing(&self, has_verdict: bool, state: &State) -> Option<Command> {
+        let passes_hold = self.was_held && has_verdict && state.counts_outages();
+        (self.must_fire || passes_hold).then_some(Command::END_OUTAGE)
     }
 
     /// Records that a command is in the log, at or before this index.

@@ -141,7 +141,9 @@ impl Requests {
         let has_log_time = parts.catch_up.start(parts.clock, parts.consensus, parts.machine);
         let times = parts.catch_up.entry_times(parts.clock, term, state);
         let (capacity, origin, firing) = if has_log_time {
-            (capacity, parts.catch_up.new_origin(parts.clock, state), parts.catch_up.firing())
+            let has_verdict = self.queue.iter().next().is_some_and(Command::may_free_a_worker);
+            let firing = parts.catch_up.firing(has_verdict, state);
+            (capacity, parts.catch_up.new_origin(parts.clock, state), firing)
         } else {
             (Capacity::Verdicts, None, None)
         };
@@ -188,8 +190,19 @@ impl Requests {
                 proposed -= 1;
             }
         }
+        self.take_proposed(proposed, capacity, index, parts.clock.now())
+    }
+
+    /// Takes this many commands from the queue. They are in the log, at or before `index`.
+    fn take_proposed(
+        &mut self,
+        proposed: usize,
+        capacity: Capacity,
+        index: u64,
+        now: Duration,
+    ) -> QueueProgress {
         if proposed > 0 {
-            self.proposed_at = parts.clock.now();
+            self.proposed_at = now;
         }
         let empties_queue = proposed == self.queue.len();
         let may_include_calls = proposed > 0 && capacity == Capacity::Any;
