@@ -45,9 +45,9 @@ fn notes(exception: &Exception) -> String {
     let Some((_, Value::List(notes))) = attributes.find(|(name, _)| name == "__notes__") else {
         return String::new();
     };
-    let texts = notes.iter().filter_map(|note| match note {
-        Value::Str(text) => Some(format!(". {text}")),
-        _ => None,
+    let texts = notes.iter().filter_map(|note| {
+        let Value::Str(text) = note else { return None };
+        Some(format!(". {text}"))
     });
     shortened(texts.collect())
 }
