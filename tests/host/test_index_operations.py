@@ -95,6 +95,11 @@ def test_export_and_state_show_items(forum):
         node = json.loads(forum.ask("objects", "show", "Topic", *words))
         assert [int(it["key"]) for it in node["children"]] == list(range(offset, node["next"]))
     assert "welcome" in forum.ask("objects", "show", "Topic", "--state", "--path=messages.0.text")
+    for key in "1501", "word":
+        words = "--state", f"--path=messages.{key}", "-b", forum.bootstrap
+        missing = forum.run("objects", "show", "Topic", *words)
+        assert missing.returncode != 0
+        assert "TypeError" not in missing.stderr
     with pytest.raises(TypeError, match="stays in its object"):
         forum.get("Topic").whole()
 

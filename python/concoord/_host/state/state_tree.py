@@ -213,9 +213,7 @@ class Parts:
         if isinstance(step, int):
             return next((value for _, _, value in self.page(step, 1)), _MISSING)
         if self._base is SortedDict:
-            with contextlib.suppress(KeyError, ValueError):
-                return self._value[step if step in self._value else int(step)]
-            return _MISSING
+            return _item_named(self._value, step)
         is_dict = self._base is dict
         for named in [*self._attributes, *([self._value] if is_dict else [])]:
             if (found := dict.get(named, step, _MISSING)) is not _MISSING:
@@ -228,6 +226,20 @@ class Parts:
             return dict.get(self._value, number, _MISSING)
         is_index = 0 <= number < self._items
         return self.find(self.size - self._items + number) if is_index else _MISSING
+
+
+def _item_named(mapping: SortedDict[Any, Any], step: str) -> Any:
+    """Return the item whose key is this text, or else the integer that the text spells."""
+    for kind in str, int:
+        try:
+            key = kind(step)
+            is_found = key in mapping
+        except (TypeError, ValueError):
+            # The text is no integer, or the stored keys are of another kind.
+            continue
+        if is_found:
+            return mapping[key]
+    return _MISSING
 
 
 def _attributes(value: Any, slots: list[Any]) -> Iterator[dict[Any, Any]]:
