@@ -158,7 +158,7 @@ def test_asyncio_finds_counts_and_reads_events(forum, session):
         assert await own.count(User.by_email, start=50) == 200
         assert await aio.Session.of(users[0]).count(User.by_email) == 250
         events = await own.events(User)
-        await users[7].set_email("new")
+        await users[7].set_email(250)
         assert (await anext(events)).name == "0007"
         own.close()
 

@@ -362,7 +362,9 @@ def test_check_looks_for_no_file(shop: Any, tmp_path: pathlib.Path) -> None:
 
 
 def test_class_may_have_a_field_more_or_less_than_that_of_the_sender(shop: Any) -> None:
-    _, back = shop.echo(built(Item, name="a", color="red"))
+    with pytest.raises(TypeError, match="lacks the field 'color'"):
+        shop.echo(built(Item, name="a", color="red"))
+    _, back = shop.echo(raw(Item, {"__unset__": ["color"]}, name="a", color=""))
     assert (back, back.model_fields_set) == (Item(name="a"), {"name"})
     assert shop.echo(built(Open, color="red"))[1] == Open(color="red")
     assert shop.echo(built(Slot, hour=9))[1] == Slot(9, "a")

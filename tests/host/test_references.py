@@ -112,9 +112,11 @@ def test_hooks_of_children_run_but_cannot_refuse(db):
     db.get(Loan, "1").set("tea", ("move", "3", "gin"))
     db.get(Loan, "2").set("tea", "refuse")
     db.get(Loan, "3").set("tea")
-    with pytest.warns(ConcoordWarning, match="has not done its work"), pytest.raises(RefusedError):
-        db.remove(Author, "ann")
+    with pytest.warns(ConcoordWarning, match="has not done its work"):
+        assert db.remove(Author, "ann")
     assert (db.names(Loan), db.get(Desk, "returns").read_notes()) == (["3"], ["1"])
+    with pytest.raises(RefusedError):
+        db.advance()
 
 
 def test_erasure_reaches_children_whoever_removes_them(db):
