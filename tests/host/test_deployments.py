@@ -113,6 +113,7 @@ class Ledger(Cluster):
 def ledger(tmp_path):
     with Ledger(write(tmp_path, {}), DURABLE, NEVER_ALONE) as ledger:
         ledger.start(INVOICE)
+        concoord.create(ledger.get())
         ledger.get("Diary").write()
         yield ledger
 
@@ -154,6 +155,7 @@ def alone(tmp_path):
     """The replica of a folder, which keeps the process of a rehearsal."""
     with Ledger(write(tmp_path, {}), DURABLE, "--alone") as ledger:
         ledger.start(INVOICE, 1)
+        concoord.create(ledger.get())
         yield ledger
 
 

@@ -197,6 +197,7 @@ def test_timers_fire_without_calls_and_survive_the_leader(cluster: Cluster) -> N
         InitialTimer(cluster.bootstrap) as timer,
         InitialTimer(cluster.bootstrap, name="other") as other,
     ):
+        assert concoord.create(timer)
         until(lambda: timer.fired() == 1)
         assert other.fired() == 0, "reading an object does not create it"
         other.__concoordinit__()

@@ -76,8 +76,8 @@ def test_objects_survive_a_restart_a_join_and_a_backup_with_new_code(site: Site)
     expected = [[] if name == 7 else ["first"] for name in range(COUNT)]
     assert on_each(site.address(1), "all") == expected
     names = [each["name"] for each in run(site, "objects", "list")]
-    assert names == ["", *(f"{name:04}" for name in range(COUNT) if name != 7)]
-    assert run(site, "classes")["classes"][0]["objects"] == COUNT
+    assert names == [f"{name:04}" for name in range(COUNT) if name != 7]
+    assert run(site, "classes")["classes"][0]["objects"] == COUNT - 1
 
     run(site, "snapshot", "save", "../backup")
     site.kill()

@@ -56,6 +56,7 @@ def wiki(tmp_path):
     with Wiki(tmp_path, DURABLE, size=1) as wiki:
         wiki.write(attributes="self.count = 0")
         wiki.serve([0], "-o", "wiki.Page")
+        wiki.state("")
         wiki.state("old")
         yield wiki
 
@@ -153,6 +154,7 @@ def test_first_object_of_a_new_cluster_has_the_highest_number(tmp_path):
     with Wiki(tmp_path, DURABLE, size=1) as wiki:
         wiki.write(numbered(1))
         wiki.serve([0], "-o", "wiki.Page")
+        assert wiki.state("")["log"] == []
         wiki.upgrade(numbered(1), numbered(2))
         assert wiki.state("")["log"] == [2]
 

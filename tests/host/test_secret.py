@@ -67,6 +67,8 @@ def test_reads_at_two_replicas_draw_different_values():
 
 def test_joined_restarted_and_migrating_workers_have_the_same_secret(site: Site):
     site.form(3)
+    with concoord.connect(site.address()) as ledger:
+        assert concoord.create(ledger)
     source = with_method("draw(self)", DRAW)
     site.upgrade(with_migration(DRAW, source=source))
     with concoord.connect(site.address()) as ledger:

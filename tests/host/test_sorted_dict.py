@@ -243,7 +243,7 @@ def test_calls_touch_the_same_records_at_any_size():
             assert touched(worker, "latest", 20) == (21, 1)
             worker.apply(*(("invite", (f"{count}-{it}",) * 2) for it in range(count // 10 + 20)))
             # A listing may have shown already that the new key is absent.
-            assert touched(worker, "invite", str(count), str(count)) in {(1, 4), (2, 4)}
+            assert touched(worker, "invite", str(count), str(count)) in {(1, 5), (2, 5)}
             assert touched(worker, "users", "50-7", 1) == (3, 1)
             assert touched(worker, "users", "", 20) == (41, 1)
 
@@ -284,6 +284,7 @@ def test_conversion_of_a_dict_may_stay_for_later_upgrades(tmp_path):
         workers = [
             stack.enter_context(WorkerProcess("hooks.Converted", folder=tmp_path)) for _ in "123"
         ]
+        workers[0].call("__concoordcreate__")
         for old, new in itertools.pairwise(workers):
             assert new.migrate_from(old) is None
             keys = [key for key in old.store.tables[old.of] if key[:1] == b"m"]
