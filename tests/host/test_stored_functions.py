@@ -155,6 +155,8 @@ def test_cluster_begins_with_a_lambda_and_upgrades_and_exports_it(site: Site):
     site.write(0, source)
     site.start(0, "-o", "ledger.Ledger")
     site.start(1, "-b", site.address(0))
+    with concoord.connect(site.address()) as ledger:
+        assert concoord.create(ledger)
     site.upgrade(source.replace("by=2: by", "by=3: -by"))
     site.kill()
     for process in [site.launch(0), site.launch(1)]:

@@ -383,7 +383,7 @@ def test_object_that_cannot_be_saved_is_named_and_loses_nothing(how: str) -> Non
         assert "'bad' of stored.Account can't be pickled" in str(worker.checkpoint().error)
         worker.apply(call("bad", "keep", 1))
         assert worker.wake_at == 5000
-        assert objects_in(worker.checkpoint()) == {"", "good", "bad"}
+        assert objects_in(worker.checkpoint()) == {"good", "bad"}
 
 
 @pytest.mark.heavy
