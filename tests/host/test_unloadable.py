@@ -8,7 +8,7 @@ from support.paths import CLASSES
 from support.waiting import until
 
 import concoord
-from concoord.exception import ObjectCrashedError, ObjectRemovedError
+from concoord.exception import ConcoordWarning, ObjectCrashedError, ObjectRemovedError
 
 FRAGILE = "version4.Fragile"
 
@@ -51,7 +51,7 @@ def keys_of(name, worker):
 
 
 def assert_is_removed(worker):
-    woken, existed = worker.apply(call("ann", "delete object"))
+    woken, existed = worker.apply(("delete object", (), {"force": True}, CallInfo(name="ann")))
     assert existed is True
     assert isinstance(woken, Woken)
     assert (woken.session, woken.sequence) == (2, 7)
@@ -73,6 +73,8 @@ def test_calls_raise_the_reason_and_leave_the_record(worker, tables):
 
 
 def test_removal_deletes_all_its_records_and_ends_its_parked_calls(worker):
+    (refused,) = worker.apply(call("ann", "delete object"))
+    assert isinstance(refused.error, ObjectCrashedError)
     assert_is_removed(worker)
 
 
@@ -143,6 +145,9 @@ def test_replica_serves_on_and_the_commands_handle_the_object(site):
     with proxy(site.address(), name="ann") as ann:
         with pytest.raises(ObjectCrashedError, match="a package is missing"):
             ann.size()
-        concoord.remove(ann)
+        with pytest.raises(ObjectCrashedError, match="a package is missing"):
+            concoord.remove(ann)
+        with pytest.warns(ConcoordWarning, match="has not done its work"):
+            assert concoord.remove(ann, force=True)
         assert ann.size() == 0
     assert "__load__" not in run("timers", "list")
