@@ -108,7 +108,9 @@ def find(name: str) -> datetime.tzinfo | None:
 def _name_in_pytz(time: datetime.datetime) -> str | None:
     """Return the name of a zone of pytz, if the time has the offset that this zone prescribes."""
     zone: Any = time.tzinfo
-    if _is_fixed(zone) or not isinstance(zone, getattr(sys.modules.get("pytz"), "BaseTzInfo", ())):
+    if _is_fixed(zone) or not isinstance(
+        time.tzinfo, getattr(sys.modules.get("pytz"), "BaseTzInfo", ())
+    ):
         return None
     # Arithmetic and `tzinfo=` may leave a time of pytz with the offset of another season or era.
     is_exact = zone.normalize(time).utcoffset() == time.utcoffset()
