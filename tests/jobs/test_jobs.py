@@ -276,6 +276,8 @@ def test_limits_hold_across_workers_and_many_clients_get_results(cluster, jobs):
     def count(job, group):
         running.append(group)
         seen.append((group, running.count(group)))
+        if group == "all":
+            until(lambda: ("all", 2) in seen)
         time.sleep(0.02)
         running.remove(group)
         return group

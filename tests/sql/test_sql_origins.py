@@ -84,7 +84,8 @@ def test_replica_sends_only_the_named_classes_and_counts_no_backup(tmp_path) -> 
         cluster.start("concoord.object.bank.Bank")
         with concoord.Session(cluster.bootstrap) as db:
             proxy.Map(session=db).put("large", bytes(2 << 20))
-            concoord.create(proxy.Bank(session=db))
+        with concoord.connect(cluster.bootstrap) as bank:
+            concoord.create(bank)
 
         def query(table: str) -> subprocess.CompletedProcess[str]:
             # The command can write no file that is as large as the map.
