@@ -1,6 +1,6 @@
 """Processor time of a lone read, a lone write and a page of rows, as a share of another revision's.
 
-One thread calls the objects of a folder. The time is that of the program, the replica and its
+One thread calls the objects of a folder. The time counts the program, the replica and its
 worker. Each revision uses its own Python package, so the protocols may differ. The two take turns
 after a warm-up, and the median of the rounds is reported.
 """

@@ -1,4 +1,4 @@
-//! Lets a worker find out whether the present packages define their classes as those of stored code did.
+//! Lets a worker find out whether a package has changed a class since the code was stored.
 //!
 //! The worker gets the versions of that code in a note beside its outlines. If one of them differs, it
 //! compares the outlines with the present classes, and answers in another note. Neither note stays in

@@ -57,7 +57,7 @@ def _in_calls(classes: Iterable[type]) -> Iterator[Import]:
 
 
 def _statements(node: ast.AST) -> Iterator[ast.AST]:
-    """Yield a node and the statements in it, except those that no worker runs."""
+    """Yield a node and the statements in it, unless no worker runs them."""
     yield node
     parts: Iterable[ast.AST] = ast.iter_child_nodes(node)
     if isinstance(node, ast.If) and ast.unparse(node.test) in _NEVER_TRUE:

@@ -168,7 +168,7 @@ class Program:
         return linecache.getline(file_of(self.module_of[node]), getattr(node, "lineno", 1))
 
     def is_silenced(self, node: ast.AST) -> bool:
-        """Return whether a comment silences a node. That of a `def` covers its decorators."""
+        """Return whether a comment silences a node. On a `def`, it covers the decorators."""
         parent = self.parent.get(node, node)
         nodes = [node, parent] if node in getattr(parent, "decorator_list", ()) else [node]
         return any(IGNORE.search(self.line_of(it)) for it in nodes)

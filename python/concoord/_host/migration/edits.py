@@ -85,7 +85,7 @@ class Edit:
         """Compare the two classes. A rollback runs no migration, and adds no attribute.
 
         `is_edited` is false if the stored code is converted to another Python or other packages.
-        `is_restoring` is true if objects of a backup join those of a cluster, which keeps its code.
+        `is_restoring` is true if a cluster gets objects of a backup, and keeps its code.
         """
         if hosted.absent:
             raise MigrationError(str(absence_error(hosted.name)))

@@ -40,7 +40,7 @@ class Described(NamedTuple):
 
     @classmethod
     def read(cls, notes: dict[str, bytes]) -> Described:
-        """Read all outlines. Code of release 2.4 has only those that `outlines.py` writes."""
+        """Read all outlines. Code of release 2.4 has only the outlines from `outlines.py`."""
         packed = code_notes.read(notes, code_notes.PACKAGE_OUTLINES).get("packed")
         described = cls({}, {}, {})
         if packed:

@@ -54,7 +54,7 @@ def _check_values(index: Index, search: Search, entries: RecordRange, *, is_empt
     if not choices or (not is_empty and all(len(it) == 1 for it in choices)):
         return
     for values in itertools.product(*choices):
-        # Any name may be that of a parent without children, whatever the other names are.
+        # Any name may belong to a parent without children, whatever the other names are.
         is_name = index.references is not None and parent_spellings.of_value(values[0])
         if is_name and not parent_spellings.has_prefix(entries, joined(values[:1])):
             continue

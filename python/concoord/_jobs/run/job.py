@@ -210,7 +210,7 @@ class Job(BaseJob):
     def step_with(
         self, *, attempts: int = 3, backoff: Duration = 1, max_backoff: Duration = 3600
     ) -> _Step:
-        """Return a variant of `Job.step` with other retries than those of the task.
+        """Return a variant of `Job.step` that has its own rule for retries.
 
         >>> @jobs.task
         ... def total(job, prices):

@@ -86,8 +86,8 @@ impl CatchUp {
             && self.fired_at <= consensus.applied_index()
     }
 
-    /// Returns the times of an entry that this leader proposes now. Earlier times than those of the
-    /// last entry have no effect.
+    /// Returns the times of an entry that this leader proposes now. A time has no effect if the
+    /// last entry has a later one.
     pub(crate) fn entry_times(&self, clock: &Clock, term: u64, state: &State) -> Times {
         let clock_ms = if self.term == term { clock.log_ms() } else { applied_ms(state) };
         Times { time_ms: clock.agreed_ms().unwrap_or(0), clock_ms }
