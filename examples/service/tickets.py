@@ -35,7 +35,6 @@ class Message(BaseModel):
     text: str
 
 
-@concoord.unrecorded
 class User:
     __concoord_explicit__ = True
     by_email = concoord.Index("email", unique=True)
@@ -126,7 +125,6 @@ class Show:
     def taken(self, start: int) -> list[int]:
         return self.holds.keys(start=start, limit=500)
 
-    @concoord.unrecorded
     def say(self, user: str, text: str) -> None:
         number = len(self.messages)
         self.messages[number] = Message(number=number, user=user, text=text)

@@ -54,8 +54,8 @@ if TYPE_CHECKING:
     from concoord._base.index import Index, each
     from concoord._base.method_marks import internal, readonly
     from concoord._base.numbered_migrations import migration
+    from concoord._base.recording import recorded, unrecorded
     from concoord._base.search import FieldsRow, Row
-    from concoord._base.unrecorded import unrecorded
     from concoord._client.editing import edit
     from concoord._client.event_readers import AsyncEvents, Event, Events
     from concoord._client.existence import create, exists, remove
@@ -153,6 +153,7 @@ __all__ = [
     "one",
     "proxy_for",
     "readonly",
+    "recorded",
     "remove",
     "remove_self",
     "start_job",

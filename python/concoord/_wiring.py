@@ -22,7 +22,7 @@ _NAMES_FOR_METHODS = {
     "concoord._base.method_marks": ("internal", "readonly"),
     "concoord._base.numbered_migrations": ("migration",),
     "concoord._base.search": ("FieldsRow", "Row"),
-    "concoord._base.unrecorded": ("unrecorded",),
+    "concoord._base.recording": ("recorded", "unrecorded"),
     "concoord._client.existence": ("create", "exists", "remove"),
     "concoord._client.object_fields": ("fields",),
     "concoord._host.runtime.callers": ("Caller",),

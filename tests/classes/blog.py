@@ -79,6 +79,7 @@ class Pin(pydantic.BaseModel):
         return self
 
 
+@concoord.recorded
 class Post:
     by_key = concoord.Index("key")
     by_pair = concoord.Index("group", "key")

@@ -29,6 +29,7 @@ class Customer:
     __concoord_explicit__ = True
 
 
+@concoord.recorded
 class Invoice:
     __concoord_explicit__ = True
 

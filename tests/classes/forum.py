@@ -23,6 +23,7 @@ class Message:
     seen: bool = False
 
 
+@concoord.recorded
 class User:
     __concoord_explicit__ = True
     by_email = concoord.Index("email", unique=True)

@@ -18,6 +18,7 @@ class User:
         self.notes = concoord.SortedDict()
 
 
+@concoord.recorded
 class Article:
     by_author = concoord.Index("author", "created", references=User, on_remove="cascade")
     by_tag = concoord.Index(concoord.each("tags"), "created")

@@ -3,6 +3,7 @@
 import concoord
 
 
+@concoord.recorded
 class Mirror:
     def __init__(self) -> None:
         self.calls = 0

@@ -9,6 +9,7 @@ LONG_NAME = "Long" * 100
 globals()[LONG_NAME] = type(LONG_NAME, (), {})
 
 
+@concoord.recorded
 class Door:
     def __init__(self):
         self.lock = DLock()
@@ -58,6 +59,7 @@ class Door:
             concoord.remove(concoord.get(Door, "<churned>"))
 
 
+@concoord.recorded
 class Mourner:
     def __init__(self):
         self.reaction = None

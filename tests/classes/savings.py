@@ -12,6 +12,7 @@ class Entry:
     note: str
 
 
+@concoord.recorded
 class Account:
     by_balance = concoord.Index("balance")
     by_email = concoord.Index("email", unique=True)

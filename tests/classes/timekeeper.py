@@ -6,6 +6,7 @@ import time
 import concoord
 
 
+@concoord.recorded
 class Timekeeper:
     def __init__(self):
         self.items = set()

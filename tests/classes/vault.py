@@ -48,6 +48,7 @@ class Base:
         pass
 
 
+@concoord.recorded
 class Vault(Base):
     @concoord.unrecorded
     def __init__(self, secret=None):

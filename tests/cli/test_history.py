@@ -19,8 +19,10 @@ from typing import TYPE_CHECKING
 
 import jsonschema
 import pytest
+from notebook import Notebook
 from support.dev import CONCOORD, Api
 from support.needs import require
+from support.paths import CLASSES
 from support.stopwatch import takes_less_than
 from support.waiting import until
 from tencounter import TenCounter
@@ -34,12 +36,12 @@ from concoord.testing import COUNTER, Cluster
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-Tens = concoord.proxy_for(TenCounter)
+Tens, Notebooks = concoord.proxy_for(TenCounter), concoord.proxy_for(Notebook)
 
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[Cluster]:
-    with Cluster(1, TenCounter) as cluster:
+    with Cluster(1, [TenCounter, Notebook]) as cluster:
         yield cluster
 
 
@@ -82,8 +84,8 @@ def limited(address: str, folder: Path, name: str, *rights: str) -> concoord.Ses
     return concoord.Session(f"{address}?key={folder / name}")
 
 
-def fill(address: str, name: str, keys: range, value: str = "") -> None:
-    with Map(address, name=name) as values:
+def fill(address: str, name: str, keys: range, value: str = "", cls=Notebooks) -> None:
+    with cls(address, name=name) as values:
         for first in range(0, len(keys), 500):
             with values.batch():
                 for key in keys[first : first + 500]:
@@ -108,7 +110,7 @@ def test_follower_without_clients_runs_and_times_a_lone_call() -> None:
 
 def test_records_have_time_caller_arguments_and_outcome(session) -> None:
     start = datetime.now(UTC) - timedelta(seconds=1)
-    values = Map(session=session, name="basic")
+    values = Notebooks(session=session, name="basic")
     values.put("a", (1, b"x"))
     values.get("a")
     with pytest.raises(TypeError):
@@ -116,7 +118,7 @@ def test_records_have_time_caller_arguments_and_outcome(session) -> None:
     values.put("long", "x" * 10_000)
     history = concoord.history(values)
     long, failed, put = history
-    assert (put.kind, put.class_name, put.name) == ("call", "concoord.object.map.Map", "basic")
+    assert (put.kind, put.class_name, put.name) == ("call", "notebook.Notebook", "basic")
     assert (put.method, put.args[:2], put.status) == ("put", ("a", (1, b"x")), "returned")
     assert (put.caller.token, put.caller.session) == (None, session.number)
     assert (failed.status, type(failed.value)) == ("raised", TypeError)
@@ -127,17 +129,17 @@ def test_records_have_time_caller_arguments_and_outcome(session) -> None:
         (concoord.history(values, after=put.position), [failed, long]),
         (concoord.history(values, since=timedelta(hours=1), limit=2), [long, failed]),
         (concoord.history(values, until=put.time), []),
-        (session.history("map", "basic"), [long, failed, put]),
+        (session.history("Notebook", "basic"), [long, failed, put]),
     ]:
         assert [it.position for it in selected] == [it.position for it in expected]
 
 
 def test_pages_are_joined_for_threads_and_asyncio(address: str, session) -> None:
     fill(address, "pages", range(2100))
-    assert [it.args[0] for it in session.history(Map, "pages")] == [*range(2100)][::-1]
+    assert [it.args[0] for it in session.history(Notebook, "pages")] == [*range(2100)][::-1]
 
     async def follow() -> list[int]:
-        values = concoord.aio.Map(session=session, name="pages")
+        values = concoord.aio.proxy_for(Notebook)(session=session, name="pages")
         keys = []
         async for record in concoord.history(values, follow=True, limit=2101):
             keys.append(record.args[0])
@@ -182,13 +184,13 @@ def test_reader_sees_only_objects_for_which_it_is_admin(address: str, tmp_path: 
 
 
 def test_table_has_local_times_and_escapes_text(address: str, session) -> None:
-    Map(session=session, name="a\n\x1b[2J").put("\x1b]0;x\a\u202e", value=[1.5, None])
-    head, row = table(address, "Map", "--limit", "1")
+    Notebooks(session=session, name="a\n\x1b[2J").put("\x1b]0;x\a\u202e", [1.5, None])
+    head, row = table(address, "Notebook", "--limit", "1")
     assert head == ["TIME (XYZ)", "TOKEN", "CLIENT (SESSION)", "OBJECT", "CALL", "OUTCOME"]
     assert all(cell.isascii() and cell.isprintable() for cell in row[3:])
     assert re.fullmatch(r"put\('.*x.*', \[1\.5, None\]\)", row[4])
     time_shown = datetime.fromisoformat(f"{row[0]}+02:00")
-    assert time_shown == next(session.history(Map)).time
+    assert time_shown == next(session.history(Notebook)).time
 
 
 def test_one_command_tells_who_held_a_lock_and_how_that_ended(address: str, session) -> None:
@@ -210,7 +212,7 @@ def test_one_command_tells_who_held_a_lock_and_how_that_ended(address: str, sess
         assert row[2].endswith(f"({ending})")
     assert all(row[4].startswith("acquired, fencing token") for row in (first, last))
     assert end[3:] == ["end of session", "closed"]
-    refused = ["acquire(blocking=False)", "False"]
+    refused = ["acquire(…)", "False"]
     assert [row[3:] for row in between[:31]] == [refused] * 15 + [[]] + [refused] * 15
 
 
@@ -235,11 +237,11 @@ def check_gateway(api: Api) -> None:
     def keys(page: dict) -> list[int]:
         return [it["arguments"]["args"][0] for it in page["records"]]
 
-    first = api.ask("GET", "history?class=Map&name=http&since=2d")
-    second = api.ask("GET", f"history?class=Map&before={first['next']}")
+    first = api.ask("GET", "history?class=Notebook&name=http&since=2d")
+    second = api.ask("GET", f"history?class=Notebook&before={first['next']}")
     assert (keys(first) + keys(second), second["next"]) == ([*range(150)][::-1], None)
     assert keys(api.ask("GET", f"history?position={first['records'][3]['position']}")) == [146]
-    api.ask("POST", "call/Map/put?name=http", [150, ""])
+    api.ask("POST", "call/Notebook/put?name=http", [150, ""])
     new = api.ask("GET", f"history?after={first['latest']}")
     assert (keys(new), new["next"], new["lost"]) == ([150], new["latest"], False)
     everything = api.ask("GET", "history?limit=2")
@@ -248,12 +250,12 @@ def check_gateway(api: Api) -> None:
     jsonschema.validate(everything, {**api.ask("GET", "openapi.json"), **reference})
     for query in "limit=0", "since=soon", "after=7", "position=1.0&after=0.0", "other=1":
         assert api.ask("GET", f"history?{query}") == "400 bad-request"
-    assert api.ask("GET", "history?class=Map&name=other") == "403 missing-right"
+    assert api.ask("GET", "history?class=Notebook&name=other") == "403 missing-right"
     assert api.ask("GET", "history?class=Other") == "404 not-found"
 
 
 def test_kill_loses_and_repeats_nothing_on_either_side_of_a_checkpoint(tmp_path: Path) -> None:
-    with Cluster(1, TenCounter, durable=True) as cluster:
+    with Cluster(1, [TenCounter, Notebook], durable=True) as cluster:
         (replica,) = cluster.replicas
         for first in 0, 1000:
             fill(cluster.address, "kept", range(first, first + 500))
@@ -283,7 +285,7 @@ def test_following_survives_the_death_of_each_leader() -> None:
                 followed = threads.submit(list, session.history(follow=True, limit=120))
                 for key in range(60):
                     Tens(session=session).increment()
-                    Map(session=session).put(key, "")
+                    Map(session=session, name=str(key)).put(key, "")
                     if key % 20 == 10:
                         cluster.leader.restart()
                 records = followed.result(30)
@@ -292,7 +294,7 @@ def test_following_survives_the_death_of_each_leader() -> None:
                 program.kill()
                 session.close()
         assert [it.method for it in records] == ["increment", "put"] * 60
-        assert [it.args[0] for it in records[1::2]] == [*range(60)]
+        assert [it.name for it in records[1::2]] == [*map(str, range(60))]
         assert [it["position"] for it in lines] == [it.position for it in records]
 
 
@@ -321,7 +323,7 @@ def test_short_history_of_the_leader_is_completed_by_another_replica(cluster) ->
     cluster.start(COUNTER, 2)
     with Counter(cluster.bootstrap) as counter:
         counter.increment()
-        fill(cluster.bootstrap, "many", range(2000), "x" * 150)
+        fill(cluster.bootstrap, "many" * 40, range(2000), cls=Map)
         counter.increment()
     assert len(shown(cluster.bootstrap, "Map", "--since=1h")) == 2000
     assert len(shown(cluster.bootstrap, "Map", "--limit=1900")) == 1900
@@ -343,9 +345,9 @@ def check_longest(address: str, longest: str, count: int) -> None:
 @pytest.mark.parametrize("durable", [False, True])
 def test_history_stays_within_its_limit_and_says_what_is_lost(durable: bool) -> None:
     limit = 256 << 10
-    with Cluster(1, durable=durable, options=["--history", "256KiB"]) as cluster:
+    with Cluster(1, Notebook, durable=durable, options=["--history", "256KiB"]) as cluster:
         (replica,) = cluster.replicas
-        values = Map(cluster.address, name="many")
+        values = Notebooks(cluster.address, name="many")
         values.put(-1, "")
         (oldest,) = concoord.history(values)
         # Each record has more than 200 bytes.
@@ -366,9 +368,9 @@ def test_history_stays_within_its_limit_and_says_what_is_lost(durable: bool) -> 
 
 
 def test_command_warns_of_a_gap_among_the_records_around_a_time() -> None:
-    with Cluster(1, durable=True, options=["--history", "1MiB"]) as cluster:
+    with Cluster(1, Notebook, durable=True, options=["--history", "1MiB"]) as cluster:
         fill(cluster.address, "many", range(1000), "x" * 150)
-        words = "objects", "history", "Map", "--at=0s", "--limit=1000"
+        words = "objects", "history", "Notebook", "--at=0s", "--limit=1000"
         assert "gap" not in run(cluster.address, *words).stderr
         (replica,) = cluster.replicas
         next(replica._data.glob("history-*/2")).write_bytes(b"")
@@ -378,9 +380,17 @@ def test_command_warns_of_a_gap_among_the_records_around_a_time() -> None:
 def test_history_gives_way_when_the_disk_fills(cluster, tmp_path: Path) -> None:
     require("root")
     script = 'mount -t tmpfs -o size=160m small "$0" && exec "$@"'
-    words = ["replica", "-o", COUNTER, "-a", cluster.host, "--data-dir", tmp_path / "data"]
+    words = [
+        "replica",
+        "-o",
+        "notebook.Notebook",
+        "-a",
+        cluster.host,
+        "--data-dir",
+        tmp_path / "data",
+    ]
     command = ["unshare", "--mount", "sh", "-c", script, tmp_path, *CONCOORD, *words]
-    replica = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+    replica = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=CLASSES)
     cluster.replicas.append(replica)
     address = re.search(r"REPLICA-(\S+)", replica.stdout.readline())[1]
     disk = Path(f"/proc/{replica.pid}/root{tmp_path}")
@@ -388,7 +398,7 @@ def test_history_gives_way_when_the_disk_fills(cluster, tmp_path: Path) -> None:
 
         def kept(keys: range) -> list[int]:
             fill(address, "tight", keys, "x" * 100)
-            return [it.args[0] for it in session.history(Map)][::-1]
+            return [it.args[0] for it in session.history(Notebook)][::-1]
 
         assert kept(range(1000)) == [*range(1000)]
         since = metric(address, "complete_since_timestamp_seconds")
@@ -450,12 +460,12 @@ def test_position_from_before_a_restore_is_reported_as_lost(cluster, tmp_path: P
         with pytest.raises(HistoryLostError):
             next(history)
         first, *rest = history
-        assert [it.args[0] for it in (first, *rest)] == [*range(20)]
+        assert [it.method for it in (first, *rest)] == ["put"] * 20
         assert list(concoord.history(values, after=first.position)) == rest
 
 
 def test_renamed_class_keeps_its_history(cluster, tmp_path: Path) -> None:
-    source = "class {}:\n    def add(self, n):\n        pass\n"
+    source = "import concoord\n@concoord.recorded\nclass {}:\n    def add(self, n):\n        pass\n"
     (tmp_path / "shop.py").write_text(source.format("Old"))
     cluster.start("shop.Old", folder=tmp_path)
     run(cluster.bootstrap, "call", "add", "[1]")

@@ -40,6 +40,7 @@ import concoord
 
 
 @concoord.atomic
+@concoord.recorded
 class Account:
     def __init__(self):
         self.balance = 0
@@ -158,8 +159,8 @@ PAGES = {
         "file for a class.",
         named(
             "concoord",
-            """atomic readonly internal unrecorded migration Index each SortedDict get find one
-            count distinct remove_self emit start_job call_later call_at cancel_later log_time
+            """atomic readonly internal recorded unrecorded migration Index each SortedDict get find
+            one count distinct remove_self emit start_job call_later call_at cancel_later log_time
             caller Caller call_when_lost fencing_token wake""",
         ),
     ),

@@ -175,13 +175,13 @@ def test_data_of_a_folder_is_shown_exported_and_erased() -> None:
     for words in "--state -b", "--path":
         command = commands(DATA, words)
         assert f"$ {command}\n{shell(command)}" in page
-    assert "transfer('bob', 30)" in shell(commands(DATA, "objects history"))
+    assert "transfer(…)" in shell(commands(DATA, "objects history"))
     assert shell(commands(DATA, "all.jsonl")).splitlines()[-1] == "100"
     assert '"alice"' in shell(commands(DATA, "monday.backup"))
 
     shell(commands(ERASE, "--erase").replace("User ada", "Account alice"))
     assert "alice" not in shell("concoord export -b ./data")
-    assert "transfer('bob', 30)" not in shell("concoord objects history Account -b ./data")
+    assert "alice" not in shell("concoord objects history Account -b ./data")
 
 
 @pytest.mark.parametrize("page", ["docs/guide/compose.md", "docs/guide/kubernetes.md"])

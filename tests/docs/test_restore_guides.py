@@ -206,7 +206,7 @@ def test_cluster_goes_back_to_a_time_and_undoes_that(hosts: Hosts):
     assert "is paused" in hosts.shell("concoord jobs -b $CLUSTER")
     assert "revoked" in hosts.shell("! concoord objects -b $CLUSTER --key web.token")
     assert hosts.ask_json("quota")["stored"]["quota"] == 3 << 30
-    assert "bad" in hosts.shell("concoord objects history shop.Cart -b $CLUSTER")
+    assert hosts.shell("concoord objects history shop.Cart -b $CLUSTER").count(" add(…)") >= 2
     hosts.start_as_in_guide(2)
     assert hosts.member_ids() == members
     hosts.compare()

@@ -92,7 +92,7 @@ def test_code_and_commands_of_the_cheat_sheet_work() -> None:
     outputs = run_commands(*blocks("docs/cheat-sheet.md", "console"))
     names, state, history, balance, queues, *_ = outputs
     assert ("ada" in names, "ada@example.org" in state, balance) == (True, True, "77\n")
-    assert ("transfer('bob', 30)" in history, "mail" in queues) == (True, True)
+    assert ("transfer(…)" in history, "mail" in queues) == (True, True)
     assert "ada@example.org" in Path("objects.jsonl").read_text()
     restored = examples[0].replace("./data", "./monday")
     assert run_program(restored, 'print(db.get(Account, "ada").balance)') == "77\n"

@@ -1,4 +1,4 @@
-"""Which records the history has of hosted objects, and what `concoord.unrecorded` keeps out."""
+"""Which records the history has of hosted objects, and what `concoord.unrecorded` exempts."""
 
 from __future__ import annotations
 

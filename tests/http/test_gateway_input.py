@@ -275,7 +275,7 @@ def test_every_route_and_command_has_safe_integers_on_request(api: Api, cluster:
             concrete = path.removeprefix("/v1/").replace("{class}", "Map")
             assert exchange(api, "HEAD", f"{concrete}?ints=safe")[0].status == 200, path
     api.ask("POST", "call/Mirror/publish?name=ids", [LARGE])
-    records = api.ask("GET", "history?class=AtomicReference&name=ids&ints=safe")["records"]
+    records = api.ask("GET", "history?class=Mirror&name=ids&ints=safe")["records"]
     assert records[0]["arguments"]["args"] == [SAFE]
 
     get = "call", "get", "--class", "AtomicReference", "--name", "ids"
@@ -284,7 +284,7 @@ def test_every_route_and_command_has_safe_integers_on_request(api: Api, cluster:
         get,
         (*get, "--json"),
         (*get, "--plain"),
-        ("objects", "history", "AtomicReference", "ids", "--json"),
+        ("objects", "history", "Mirror", "ids", "--json"),
         ("objects", "events", "Mirror", "ids", "--after", "0", "--limit", "1"),
         ("export", "AtomicReference"),
     ]:

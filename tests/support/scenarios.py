@@ -401,7 +401,6 @@ class Aspect(enum.Enum):
 
     RESULTS = "the outcomes of calls and reads, the reported skips, and the time of the next timer"
     EVENTS = "the events, and their places between the outcomes"
-    HISTORY = "the notes for the history"
     RECORDS = "what a checkpoint stores"
 
 
@@ -491,7 +490,6 @@ class Scenario:
         self.observe(Aspect.RESULTS, subject, shown(results))
         self.observe(Aspect.RESULTS, subject, (worker.steps_with_skips, worker.wake_at))
         self.observe(Aspect.EVENTS, subject, shown(events))
-        self.observe(Aspect.HISTORY, subject, worker.notes)
 
     def with_backup(self, step):
         """Give a step that restores an object the records of its last checkpoint."""

@@ -26,6 +26,7 @@ pub(crate) mod unit;
 pub(crate) mod unused_items;
 mod woken;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use concoord_convert::arguments::Arguments;
@@ -462,7 +463,7 @@ impl Runner {
         let entrance = Entrance::default();
         let frames = Arc::clone(entrance.frames());
         let objects = Objects::open(py, host, records, frames, Arc::clone(&activity))?;
-        let notes = Notes::new(objects.host().unrecorded(py)?);
+        let notes = Notes::new(objects.host().with_marks(py, BTreeMap::new())?);
         Ok(Self {
             warning_signs: objects.host().warning_signs(py)?,
             new_cascades: NewCascades::default(),

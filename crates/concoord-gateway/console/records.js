@@ -39,7 +39,7 @@ export function callerOf({ caller }) {
 }
 
 export function actOf({ kind, class: className, method, arguments: given, unrecorded, outcome }) {
-  const name = [element("span.method", {}, method), unrecorded && muted("(unrecorded)")];
+  const name = [element("span.method", {}, method), unrecorded && muted("(…)")];
   // A creation has arguments, but no method.
   const written = given && call(method || shortName(className), given, parametersOf(className, method || CREATE));
   const isCall = method || (kind === "creation" && given);
@@ -57,7 +57,8 @@ function describe({ class: className, method, outcome }, isFolded) {
   switch (status) {
     case "returned": {
       const isToken = outcome.value && returnsFencingToken(className, method);
-      const result = "value" in outcome ? value(outcome.value) : muted("unrecorded");
+      if (!("value" in outcome)) return badge("muted", status);
+      const result = value(outcome.value);
       const isLong = isFolded && plain(result).length > RESULT_CHARS_MAX;
       return element("code", {}, muted("→ ", isToken && "fencing token "), isLong ? folded(outcome.value) : result);
     }

@@ -13,10 +13,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Bound;
 
 use serde::{Deserialize, Serialize};
 
+use crate::facet::name_in_python;
+use crate::json_mark;
 use crate::limits::FINGERPRINT_BYTES_MAX;
+use crate::operation::Operation;
 use crate::package_rule::PackageRule;
 
 /// The name of the entry for the [`PackageRule`]. The exact rule has none, as in release 2.0.
@@ -25,7 +29,12 @@ pub const RULE: &str = "rule for packages";
 /// Begins the name of an entry that lists the unrecorded methods of a class; its value is `*` for
 /// all methods. `Code` can't get a field for them, since release 2.0 decodes it. Such entries need
 /// not match.
-pub const UNRECORDED: &str = "unrecorded in ";
+const UNRECORDED: &str = "unrecorded in ";
+
+/// Begins the name of an entry that lists the recorded methods of a class in the same way. It also
+/// lists those whose parameters have secret types, each after [`WITH_SECRETS`].
+const RECORDED: &str = "recorded in ";
+const WITH_SECRETS: char = '?';
 const ALL: &str = "*";
 
 /// Maximum number of differences that a message names.
@@ -33,6 +42,12 @@ const NAMED_MAX: usize = 3;
 
 /// Maximum length in characters of a name or version in a message. The peer chooses these texts.
 const CHARS_MAX: usize = 100;
+
+/// Returns the class of an entry that lists recorded or unrecorded methods, and `None` for others.
+#[must_use]
+pub fn marked_class(entry: &str) -> Option<&str> {
+    entry.strip_prefix(UNRECORDED).or_else(|| entry.strip_prefix(RECORDED))
+}
 
 /// Files and packages by name, each with its digest or version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,19 +86,55 @@ impl Fingerprint {
         (format!("{UNRECORDED}{class}"), names.unwrap_or_else(|| ALL.into()))
     }
 
+    /// Returns the entry for the recorded methods of a class. `None` means all of them.
+    #[must_use]
+    pub fn recorded_entry(
+        class: &str,
+        methods: Option<BTreeSet<String>>,
+        with_secrets: &BTreeSet<String>,
+    ) -> (String, String) {
+        let mut words = methods.map_or_else(|| vec![ALL.into()], Vec::from_iter);
+        words.extend(with_secrets.iter().map(|name| format!("{WITH_SECRETS}{name}")));
+        (format!("{RECORDED}{class}"), words.join(" "))
+    }
+
     /// Returns whether a method of a hosted class has `@concoord.unrecorded`.
     #[must_use]
     pub fn is_unrecorded(&self, class: &str, method: &str) -> bool {
-        let method = crate::facet::name_in_python(method);
-        let names = self.get(&format!("{UNRECORDED}{class}"));
-        names.is_some_and(|names| names == ALL || names.split(' ').any(|name| name == method))
+        self.marks(UNRECORDED, class).any(|word| word == ALL || word == name_in_python(method))
     }
 
-    /// Returns whether both have the same unrecorded methods.
+    /// Returns whether the history and watches may show the values of a call of a hosted class.
+    ///
+    /// In JSON and in an edit, a secret is a plain text. So such a call is not recorded if its
+    /// arguments may become secret types.
     #[must_use]
-    pub fn has_same_unrecorded(&self, other: &Self) -> bool {
+    pub fn is_recorded(&self, class: &str, method: &str, arguments: &[u8]) -> bool {
+        let marks = || self.marks(RECORDED, class);
+        let has_plain_secrets = || {
+            marks().any(|word| word.strip_prefix(WITH_SECRETS) == Some(name_in_python(method)))
+                && (method == Operation::Edit.method() || json_mark::is_marked(arguments))
+        };
+        marks().any(|word| word == ALL || word == name_in_python(method))
+            && !self.is_unrecorded(class, method)
+            && !has_plain_secrets()
+    }
+
+    /// Returns the words of the entry whose name consists of `prefix` and `class`. Each hosted call
+    /// needs them, so this allocates nothing.
+    fn marks(&self, prefix: &str, class: &str) -> impl Iterator<Item = &str> {
+        let following = self.0.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        let mut entries =
+            following.map_while(|(name, words)| Some((name.strip_prefix(prefix)?, words)));
+        let found = entries.find(|(name, _)| *name == class);
+        found.into_iter().flat_map(|(_, words)| words.split(' '))
+    }
+
+    /// Returns whether both have the same recorded and unrecorded methods.
+    #[must_use]
+    pub fn has_same_marks(&self, other: &Self) -> bool {
         let mut names = self.0.keys().chain(other.0.keys());
-        names.all(|name| !name.starts_with(UNRECORDED) || self.get(name) == other.get(name))
+        names.all(|name| marked_class(name).is_none() || self.get(name) == other.get(name))
     }
 
     /// Returns this fingerprint without the unrecorded methods, as release 2.0 computes it.
@@ -127,7 +178,7 @@ impl Fingerprint {
         };
         names
             .map(String::as_str)
-            .filter(|name| !name.starts_with(UNRECORDED) && !matches(name))
+            .filter(|name| marked_class(name).is_none() && !matches(name))
             .collect()
     }
 
@@ -240,6 +291,30 @@ mod tests {
         assert_eq!(patch.package_rule(), PackageRule::Patch);
         assert_eq!(patch.with_rule(PackageRule::Exact), exact);
         assert!(Fingerprint::default().with_rule(PackageRule::Patch).is_empty());
+    }
+
+    #[test]
+    fn only_marked_methods_are_recorded_and_the_marks_need_not_match() {
+        let names = |names: &[&str]| names.iter().map(|it| (*it).to_owned()).collect();
+        let entries = [
+            Fingerprint::recorded_entry("a.All", None, &names(&["log_in"])),
+            Fingerprint::unrecorded_entry("a.All", Some(&names(&["exempt"]))),
+            Fingerprint::recorded_entry("a.Al", Some(names(&["pay"])), &names(&[])),
+        ];
+        let marks = Fingerprint::new(entries.into()).unwrap();
+        let recorded = |class| {
+            let all = ["pay", "exempt", "log_in"].into_iter();
+            all.filter(|method| marks.is_recorded(class, method, &[])).collect::<Vec<_>>()
+        };
+        assert_eq!(recorded("a.All"), ["pay", "log_in"]);
+        assert_eq!(recorded("a.Al"), ["pay"]);
+        assert_eq!(recorded("a.A"), [""; 0]);
+        let mut json = crate::value::Arguments::default();
+        json_mark::JsonMark::default().add_to(&mut json);
+        let json = json.encode().unwrap();
+        assert!(marks.is_recorded("a.All", "pay", &json));
+        assert!(!marks.is_recorded("a.All", "log_in", &json));
+        assert!(marks.differing(&of(&[])).is_empty() && !marks.has_same_marks(&of(&[])));
     }
 
     #[test]

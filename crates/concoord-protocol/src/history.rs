@@ -308,6 +308,14 @@ impl<'a> Status<'a> {
         }
     }
 
+    /// Returns what the history keeps of an outcome whose values are not recorded.
+    pub fn of_unrecorded(outcome: &'a Outcome, space: &'a mut Vec<u8>) -> Self {
+        match outcome {
+            Outcome::Returned(_) => Self::Returned(Kept::Hidden),
+            Outcome::Raised(_) | Outcome::Refused(_) => Self::of(outcome, space).hidden(),
+        }
+    }
+
     /// Returns the same without any value.
     #[must_use]
     pub fn hidden(self) -> Self {
@@ -351,7 +359,7 @@ pub enum Note<'a> {
     /// The replica adds the origin of its caller, and how a session has ended.
     Act(u8, #[serde(borrow)] Act<'a>),
     /// The place of the record of the step itself, which the replica writes. Without this note, that
-    /// record comes last, and shows all values.
+    /// record comes last, and shows no values.
     Own {
         /// Whether the arguments must be left out.
         hides_arguments: bool,

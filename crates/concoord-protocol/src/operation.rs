@@ -3,6 +3,10 @@
 use crate::call::Access;
 use crate::version::Version;
 
+/// The keyword argument with which the server marks a call of [`Operation::Watch`] if its client may
+/// not see the arguments of hosted calls.
+pub const WATCH_WITHOUT_ARGUMENTS: &str = "without_arguments";
+
 /// An operation that every object supports, or that concerns the whole cluster.
 ///
 /// It is sent as a call, so it takes effect once and in order, like a method. In messages and in

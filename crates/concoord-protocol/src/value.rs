@@ -13,6 +13,7 @@ pub mod common;
 mod convert;
 mod encoded;
 mod instance;
+pub mod secrets;
 pub(crate) mod shortened;
 pub mod spelling;
 mod value_writer;

@@ -38,6 +38,7 @@ mod keys;
 mod listings;
 mod searched_fields;
 mod token_watch;
+mod watchers;
 
 pub(crate) use self::audit::{AuditLog, Source};
 pub(crate) use self::authenticator::Authenticator;

@@ -1,4 +1,4 @@
-"""The marks of `@internal` and `@unrecorded`, which protect a method and so must not get lost."""
+"""The marks of `@internal`, `@recorded` and `@unrecorded`, which must not get lost."""
 
 from __future__ import annotations
 
@@ -46,3 +46,4 @@ class InheritedMark:
 
 
 INTERNAL, UNRECORDED = InheritedMark("internal"), InheritedMark("unrecorded")
+RECORDED = InheritedMark("recorded")

@@ -33,7 +33,7 @@ MOVED = {
     "concoord._schedules.rules": "concoord._jobs.schedules.rules",
     "concoord._search": "concoord._base.search",
     "concoord._session": "concoord._client.session",
-    "concoord._unrecorded": "concoord._base.unrecorded",
+    "concoord._unrecorded": "concoord._base.recording",
     "concoord._waits": "concoord._host.runtime.timers",
 }
 """The modules that stored objects or stored source can refer to, by their old names."""

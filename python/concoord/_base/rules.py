@@ -150,6 +150,8 @@ class Rules:
     """An upgrade refuses an incomplete rename of an attribute, and another type of container."""
     refuses_unknown_shapes: bool = _since(6)
     """A conversion refuses a value of an updated package if nothing tells its old fields."""
+    marks_secrets: bool = _since(6)
+    """An instance of a subclass of `SecretStr` or the like is sent with a mark."""
     freezes_instances: bool = _since(6)
     """The instances in the copy of an attribute refuse assignments."""
     freezes_items: bool = _since(6)

@@ -36,6 +36,21 @@ def frames(error: BaseException) -> str:
     return "".join(["Traceback (most recent call last):\n", *summary.stack.format(), last])
 
 
+def without_values(error: BaseException) -> str:
+    """Format the frames and the class of an exception and of its causes, but not their texts."""
+    parts: list[str] = []
+    seen: set[int] = set()
+    cause: BaseException | None = error
+    while cause is not None and id(cause) not in seen:
+        seen.add(id(cause))
+        summary = traceback.TracebackException(Exception, Exception(), cause.__traceback__)
+        _shorten(summary)
+        lines = "".join(summary.stack.format())
+        parts.append(f"Traceback (most recent call last):\n{lines}{type(cause).__qualname__}\n")
+        cause = cause.__cause__ if cause.__suppress_context__ else cause.__context__
+    return "\nThe exception above has led to this one:\n\n".join(reversed(parts))
+
+
 def cut(part: object) -> str | bytes:
     """Return what remains of a large argument or attribute of an exception."""
     if isinstance(part, str):

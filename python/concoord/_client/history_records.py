@@ -70,6 +70,8 @@ class HistoryRecord:
     >>> [record] = db.history(Account, "alice", limit=1)
     >>> record.kind, record.class_name, record.name, record.kwargs
     ('call', 'shop.Account', 'alice', {'amount': 50})
+
+    A record has arguments and a result only if its method or class has `concoord.recorded`.
     """
 
     position: str
@@ -101,7 +103,7 @@ class HistoryRecord:
     cut: bool
     """Whether long values are shortened. `"…"` stands for what is missing."""
     unrecorded: bool
-    """Whether `concoord.unrecorded` has kept values out."""
+    """Whether values are left out. Only `concoord.recorded` adds them."""
 
 
 class History:

@@ -13,9 +13,10 @@ import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._base import code_notes, rules, tracebacks
-from concoord._base.interface import CREATE, INIT
+from concoord._base.inherited_mark import RECORDED, UNRECORDED
+from concoord._base.interface import CREATE, EDIT, INIT
+from concoord._base.recording import marked_methods
 from concoord._base.search import Search
-from concoord._base.unrecorded import unrecorded_methods
 from concoord._concoord import JSON_MARK, Contents
 from concoord._host import arguments
 from concoord._host.arguments import Arguments
@@ -274,10 +275,27 @@ class Host:
 
         `None` means that the whole class is unrecorded.
         """
-        found = {name: unrecorded_methods(hosted.cls) for name, hosted in self.hosted.items()}
+        found = {name: marked_methods(UNRECORDED, it.cls) for name, it in self.hosted.items()}
         # List the first class again under the empty name, since stored fingerprints have it so.
         found |= {"": next(iter(found.values()), set())}
         return {name: methods for name, methods in found.items() if methods != set()}
+
+    def recorded(self) -> dict[str, tuple[set[str] | None, set[str]]]:
+        """Return the `@recorded` methods of each class that has any, and those that take secrets.
+
+        `None` means that the whole class is recorded.
+        """
+        found = {}
+        for name, hosted in self.hosted.items():
+            if (methods := marked_methods(RECORDED, hosted.cls)) != set():
+                from concoord._host.json.secret_parameters import methods_with_secrets
+
+                with_secrets = methods_with_secrets(hosted.cls)
+                # An edit can set what an unrecorded method would set.
+                if marked_methods(UNRECORDED, hosted.cls):
+                    with_secrets.add(EDIT)
+                found[name] = methods, with_secrets
+        return found
 
     def activate(self, running: Running) -> None:
         """Make `concoord.get`, `concoord.emit` and similar functions call this driver."""
@@ -386,9 +404,10 @@ class Host:
             raise RecursionError(message) from None
 
     def report_failure(self, cls: type, name: str, method: str, error: BaseException) -> None:
-        """Log the exception of a timer or a hook."""
+        """Log the exception of a timer or a hook. Its text may have values, which no log gets."""
         where = f"{method} of the {cls.__name__} object {name!r:.200}"
-        self.warn(f"{where} has failed:\n{tracebacks.text(error)}")
+        text = tracebacks.without_values(error) if rules.is_worker else tracebacks.text(error)
+        self.warn(f"{where} has failed:\n{text}")
         if self._failures is not None:
             self._failures.append(error)
 
@@ -479,7 +498,7 @@ class Host:
         message = f"an atomic method can't be undone: {describe(error)}"
         if not rules.is_worker:
             raise RuntimeError(message) from error
-        sys.stderr.write(message + "\n")
+        sys.stderr.write(f"an atomic method can't be undone: {type(error).__name__}\n")
         os._exit(1)
 
     def collect_garbage(self) -> None:

@@ -6,6 +6,7 @@ import importlib
 import sys
 from typing import Any
 
+from concoord._base import rules
 from concoord._values.adapter import (
     Parts,
     Values,
@@ -14,6 +15,9 @@ from concoord.standin import DATACLASS
 
 ROOT = "root"
 """The name that `RootModel` has for its value, too."""
+
+SECRET_MARK = "__isSecret__"  # noqa: S105 - the name of an attribute
+"""Marks an instance of a subclass of a secret type, so that `value/secrets.rs` masks it."""
 
 _PLAIN: dict[str, type] = {
     "Url": str,
@@ -61,13 +65,20 @@ def matches(cls: Any) -> bool:
     return _plain_type(cls) is not None
 
 
+def is_secret(cls: type) -> bool:
+    """Return whether a class is one of pydantic's secret types, or a subclass of one."""
+    return any(it.__module__ in _MODULES and it.__name__.startswith("Secret") for it in cls.__mro__)
+
+
 def take_apart(value: Any) -> Parts:
     """Return the plain value in an instance."""
     if hasattr(value, "get_secret_value"):
         root = value.get_secret_value()
     else:
         root = int(value) if isinstance(value, int) else str(value)
-    return Parts(DATACLASS, False, [(ROOT, root)], [])
+    cls = type(value)
+    needs_mark = cls.__module__ not in _MODULES and rules.current.marks_secrets and is_secret(cls)
+    return Parts(DATACLASS, False, [(ROOT, root)], [(SECRET_MARK, True)] if needs_mark else [])
 
 
 def build(cls: Any, fields: Values, others: Values, *, is_argument: bool) -> Any:

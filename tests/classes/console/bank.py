@@ -24,6 +24,7 @@ class OverdrawnError(Exception):
     pass
 
 
+@concoord.recorded
 class Account:
     def __init__(self) -> None:
         self.owner = ""

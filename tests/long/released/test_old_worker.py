@@ -179,7 +179,6 @@ USED_RULES_OF_VERSION_4 = [
     "repeats_jobs_of_timers",  # the jobs of timers have other step keys
     "sends_common_values",  # an `OrderedDict` is a valid result instead of an error
     "has_facets",  # a generator method runs instead of being refused
-    "leaves_per_key_to_task",  # the history no longer shows `per_key` as an argument of `start`
 ]
 """The flags of version 4 that affect the scenarios.
 
@@ -226,11 +225,8 @@ PLANTED = {
     "a retry discards": misread(scenarios.RETRY, lambda _, *rest: (scenarios.DISCARD, *rest)),
     "discarding retries": misread(scenarios.DISCARD, lambda _, *rest: (scenarios.RETRY, *rest)),
     "a skipped unit runs": Plant(3, rewrite=ignored_skips),
-    # Bugs in events and in the history.
+    # Bugs in events.
     "events are empty": replaced(3, "concoord.emit", "lambda old, _: old([])", (Aspect.EVENTS,)),
-    "the history lacks arguments": replaced(
-        3, "concoord.atomic", "lambda old, it: concoord.unrecorded(old(it))", (Aspect.HISTORY,)
-    ),
 }
 
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use concoord::{Client, Options as ClientOptions};
 use concoord_protocol::classes::{ClassKind, ClassList, ClassSummary};
 use concoord_protocol::code::Code;
-use concoord_protocol::fingerprint::{RULE, UNRECORDED};
+use concoord_protocol::fingerprint::{RULE, marked_class};
 use serde_json::{Map, Value as Json, json};
 
 use crate::cluster_classes;
@@ -66,7 +66,7 @@ const fn kind_name(kind: ClassKind) -> &'static str {
 
 /// Returns Python, the files and the packages, each with its version or digest.
 fn versions(code: &Code) -> impl Iterator<Item = (&str, &str)> {
-    let is_other = |name: &str| name.starts_with(CLASS_PART) || name.starts_with(UNRECORDED);
+    let is_other = |name: &str| name.starts_with(CLASS_PART) || marked_class(name).is_some();
     code.fingerprint.parts().filter(move |(name, _)| !is_other(name) && *name != RULE)
 }
 

@@ -755,11 +755,8 @@ fn refuse_switches(changed: &[&str], old: &Code, new: &Code) -> Result<(), Failu
 
 /// Describes the changed entries of the fingerprint, if there are any.
 fn code_change(changed: &[&str], old: &Code, new: &Code) -> Option<String> {
-    if changed.is_empty()
-        && !new.is_empty()
-        && !new.fingerprint.has_same_unrecorded(&old.fingerprint)
-    {
-        return Some("change the list of unrecorded methods".into());
+    if changed.is_empty() && !new.is_empty() && !new.fingerprint.has_same_marks(&old.fingerprint) {
+        return Some("change the list of recorded methods".into());
     }
     let names = changed.iter().map(|name| match *name {
         RULE => format!("the {RULE} to {}", new.fingerprint.package_rule()),

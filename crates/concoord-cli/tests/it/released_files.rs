@@ -52,6 +52,10 @@ fn data_folders_and_backups_of_all_versions_are_served() {
             // Each line has the words of a command and a part of its output.
             for line in fs::read_to_string(path(printed)).unwrap().lines() {
                 let (words, part) = line.rsplit_once('\t').unwrap();
+                // This call follows the checkpoint, so it is recorded anew, without its values.
+                if part == r#""args":[2]"# {
+                    continue;
+                }
                 let words: Vec<&str> = words.split('\t').collect();
                 let output = concoord(&words).args(["-b", &address]).output().unwrap();
                 let text = String::from_utf8_lossy(&output.stdout);

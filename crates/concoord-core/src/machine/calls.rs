@@ -391,9 +391,11 @@ fn host(
         return at.finish(id, refusal);
     }
     at.state.step += 1;
-    if let Some(object) = known.filter(|_| !class.interface.is_read_only(&call.method)) {
-        let hidden = watch_calls::without_secrets(at.state, class.name(), &call);
-        watch_calls::notify_call(at, object, &unmarked(at.state, hidden.as_ref().unwrap_or(&call)));
+    if let Some(object) = known.filter(|it| at.state.watches.count(*it) > 0)
+        && !class.interface.is_read_only(&call.method)
+    {
+        let shown = watch_calls::without_secrets(at.state, class.name(), &call);
+        watch_calls::notify_call(at, object, &unmarked(at.state, &shown));
     }
     if let Err(refusal) = version1::add_hosted_name(at.state, class.name(), &call.object.name) {
         return at.refuse(id, refusal);
@@ -562,7 +564,7 @@ fn watch(
     }
     match at.state.directory.find_or_add(class.name(), &call.object.name) {
         Ok(object) => {
-            watch_calls::watch(at, object, call, arguments);
+            watch_calls::watch(at, (object, class.is_hosted()), call, arguments);
             // The end of a watch may have been the last reason to keep the object.
             objects.delete_if_initial(at.state, object);
         }

@@ -1,16 +1,20 @@
 //! Records what the machine does by itself: the acts of built-in and embedded objects, refusals and
 //! upgrades. Each function does nothing if the replica keeps no history.
+//!
+//! These records have no values of users. The only results in them are those of locks and the like,
+//! whose fencing tokens show who has held them.
 
-use bytes::Bytes;
+use concoord_protocol::builtin::{self, Role};
 use concoord_protocol::call::{Call, CallId, ObjectName, Outcome, Refusal, SessionId};
 use concoord_protocol::code::Migration;
 use concoord_protocol::history::{Act, Kept, Kind, Status};
 use concoord_protocol::operation::Operation;
-use concoord_protocol::value::{Arguments, Value};
+use concoord_protocol::value::{Value, encoded_item};
 
 use super::applying::{Applying, Ending};
 use super::catalog::FoundClass;
 use super::directory::ObjectId;
+use super::recorder::status_of;
 use crate::object::ObjectEffect;
 
 /// Calls.
@@ -38,7 +42,7 @@ impl Applying<'_> {
         outcome: &Outcome,
     ) {
         let Some(class) = class.filter(|_| self.is_recording()) else { return };
-        let mut act = Act::call(class.name(), &call.object.name, &call.method);
+        let act = Act::call(class.name(), &call.object.name, &call.method);
         let may_change = match Operation::of(&call.method) {
             Some(operation) => {
                 matches!(
@@ -48,10 +52,6 @@ impl Applying<'_> {
             }
             None => !class.interface.is_read_only(&call.method),
         };
-        if class.is_hosted() && act.kind != Kind::Removal {
-            // Only a worker decides whether values are `unrecorded`.
-            act.arguments = Kept::Hidden;
-        }
         if may_change && *outcome != Outcome::Refused(Refusal::Repeated) {
             self.add_call(0, act, call, Some(outcome));
         }
@@ -69,7 +69,7 @@ impl Applying<'_> {
             return;
         }
         let (whole, space) = (Act { kind: Kind::Transaction, ..Act::default() }, &mut Vec::new());
-        self.add(0, Some(id), whole, Status::of(outcome, space));
+        self.add(0, Some(id), whole, Status::of_unrecorded(outcome, space));
         let is_undone = !matches!(outcome, Outcome::Returned(_));
         for (class, call, outcome) in parts {
             let act = Act { is_undone, ..Act::call(class, &call.object.name, &call.method) };
@@ -78,13 +78,10 @@ impl Applying<'_> {
     }
 
     fn add_call(&mut self, depth: u8, act: Act<'_>, call: &Call, outcome: Option<&Outcome>) {
-        let (mut first, mut second) = (Vec::new(), Vec::new());
-        let arguments = if act.arguments == Kept::Nothing && act.kind != Kind::Removal {
-            Kept::of(&call.arguments, &mut first)
-        } else {
-            act.arguments
-        };
-        let outcome = outcome.map_or(Status::Waiting, |outcome| Status::of(outcome, &mut second));
+        let arguments = if act.kind == Kind::Removal { Kept::Nothing } else { Kept::Hidden };
+        let shows_result = outcome.is_some_and(|it| is_about_holding(act.class, it));
+        let space = &mut Vec::new();
+        let outcome = status_of(act.kind, outcome, shows_result, space);
         self.add(depth, Some(call.id()), Act { arguments, ..act }, outcome);
     }
 
@@ -119,8 +116,8 @@ impl Applying<'_> {
         let Some(object) = object.filter(|_| self.is_recording()) else { return };
         let (method, space) = (self.recorder.unpark(call), &mut Vec::new());
         let (depth, kind, outcome) = match end {
-            WaitEnd::Answered(outcome) => (1, Kind::WaitEnd, Status::of(outcome, space)),
-            WaitEnd::TimedOut(outcome) => (0, Kind::Timeout, Status::of(outcome, space)),
+            WaitEnd::Answered(it) => (1, Kind::WaitEnd, wait_status(&object.class, it, space)),
+            WaitEnd::TimedOut(it) => (0, Kind::Timeout, wait_status(&object.class, it, space)),
             WaitEnd::GivenUp if self.state.sessions.contains(call.session) => {
                 (0, Kind::WaitEnd, Status::of(&Outcome::Refused(Refusal::Cancelled), space))
             }
@@ -131,7 +128,7 @@ impl Applying<'_> {
     }
 
     /// Records a timer that has had these effects. With `shows_change`, a change such as
-    /// `("remove", key)` becomes its method and its arguments.
+    /// `("remove", key)` gives the record its method.
     pub(super) fn record_timer(
         &mut self,
         object: Option<&ObjectName>,
@@ -139,16 +136,16 @@ impl Applying<'_> {
         shows_change: bool,
     ) {
         let Some(object) = object else { return };
-        let change = effects.iter().filter(|_| shows_change).find_map(change_as_call);
+        let change = effects.iter().filter(|_| shows_change).find_map(method_of_change);
         let freed = effects.iter().find_map(|effect| {
             let ObjectEffect::Free(session) = *effect else { return None };
             Some(CallId { session, sequence: 0 })
         });
         let (kind, outcome) =
             freed.map_or((Kind::Timer, Status::Done), |_| (Kind::LeaseEnd, Status::Expired));
-        let (mut act, space) = (act_at(kind, object), &mut Vec::new());
-        if let Some((method, arguments)) = &change {
-            (act.method, act.arguments) = (method, Kept::of(arguments, space));
+        let mut act = act_at(kind, object);
+        if let Some(method) = &change {
+            (act.method, act.arguments) = (method, Kept::Hidden);
         }
         self.add(0, freed, act, outcome);
     }
@@ -202,14 +199,21 @@ impl Applying<'_> {
     }
 }
 
-fn change_as_call(effect: &ObjectEffect) -> Option<(String, Bytes)> {
+fn wait_status<'a>(class: &str, outcome: &'a Outcome, space: &'a mut Vec<u8>) -> Status<'a> {
+    status_of(Kind::WaitEnd, Some(outcome), is_about_holding(class, outcome), space)
+}
+
+/// Whether this is a fencing token, a truth value or `None` from a class that clients acquire.
+fn is_about_holding(class: &str, outcome: &Outcome) -> bool {
+    let Outcome::Returned(result) = outcome else { return false };
+    let roles = builtin::declarations().get(class).map_or(&[][..], |it| it.roles());
+    roles.iter().any(|(_, role)| matches!(role, Role::Acquires { .. }))
+        && matches!(Value::decode(result), Ok(Value::Int(_) | Value::Bool(_) | Value::None))
+}
+
+fn method_of_change(effect: &ObjectEffect) -> Option<String> {
     let ObjectEffect::Notify(change) = effect else { return None };
-    let Value::Tuple(items) = Value::decode(&change.clone().encode().ok()?).ok()? else {
-        return None;
-    };
-    let mut items = items.into_iter();
-    let Value::Str(method) = items.next()? else { return None };
-    Some((method, Arguments { positional: items.collect(), keyword: Vec::new() }.encode().ok()?))
+    Value::decode(encoded_item(&change.clone().encode().ok()?, 0)?).ok()?.to()
 }
 
 fn act_at(kind: Kind, ObjectName { class, name }: &ObjectName) -> Act<'_> {

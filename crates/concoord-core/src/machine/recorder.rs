@@ -9,9 +9,9 @@
 //! there are. What the recorder remembers besides may fill a field, but never adds or drops a record:
 //! a replica that has just loaded a checkpoint does not know it.
 //!
-//! Only the worker knows which values `@concoord.unrecorded` hides, since that extends to inner
-//! calls and to exceptions that pass through other methods. So the arguments of a hosted call are
-//! held until the worker has answered, and a refused or skipped call is recorded without them.
+//! A record has values only if its method is marked with `@concoord.recorded`. Even then, only the
+//! worker knows whether an exception has come from a method without that mark. So the values of a
+//! hosted call appear only if the worker's notes allow it, and a refused or skipped call has none.
 
 mod record_order;
 
@@ -171,7 +171,12 @@ impl Recorder {
                 if matches!(act.kind, Kind::Call | Kind::Creation)
                     && call.method != Operation::Restore.method()
                 {
-                    act.arguments = Kept::of(&call.arguments, &mut space);
+                    let marks = &state.catalog.code.fingerprint;
+                    act.arguments = if marks.is_recorded(act.class, &call.method, &call.arguments) {
+                        Kept::of(&call.arguments, &mut space)
+                    } else {
+                        Kept::Hidden
+                    };
                 }
                 Some(act)
             }
@@ -209,20 +214,17 @@ impl Recorder {
 
     fn end_step(&mut self, state: &State, outcome: Option<&Outcome>) {
         let Self { order, ended, notes, .. } = self;
-        let mut space = Vec::new();
-        let status = outcome.map_or(Status::Waiting, |outcome| Status::of(outcome, &mut space));
         order.end_step(|to, entry, own| {
             let mut own = Some(own);
             for note in notes.iter().flat_map(|notes| split(notes)).filter_map(Note::decode) {
                 match note {
                     Note::Act(depth, act) => write_noted(to, entry, depth, act, (state, ended)),
                     Note::Own { hides_arguments, hides_outcome } => {
-                        write_own(to, entry, own.take(), (hides_arguments, hides_outcome), status);
+                        write_own(to, entry, own.take(), (hides_arguments, hides_outcome), outcome);
                     }
                 }
             }
-            // Only a worker decides whether values are `unrecorded`, and none has run a skipped step.
-            write_own(to, entry, own, (outcome == Some(&SKIPPED), false), status);
+            write_own(to, entry, own, (true, true), outcome);
         });
         notes.clear();
     }
@@ -238,32 +240,35 @@ fn write_own(
     entry: Entry,
     own: Option<&[u8]>,
     (hides_arguments, hides_outcome): (bool, bool),
-    outcome: Status<'_>,
+    outcome: Option<&Outcome>,
 ) {
-    /// The encoding of [`Kind::Call`], which begins an act, and of [`Status::Done`], which ends it.
-    const FIRST_VARIANT: u8 = 0;
     to.omit();
-    match own {
-        // Most steps need not be decoded.
-        Some([act @ .., FIRST_VARIANT])
-            if act.first() == Some(&FIRST_VARIANT) && !hides_arguments && !hides_outcome =>
-        {
-            to.write(entry, 0, |to| {
-                to.extend_from_slice(act);
-                encode(&outcome, to);
-            });
+    let Some(mut act) = own.and_then(Act::decode) else { return };
+    if hides_arguments && act.arguments != Kept::Nothing {
+        act.arguments = Kept::Hidden;
+    }
+    let space = &mut Vec::new();
+    let status = status_of(act.kind, outcome, !hides_outcome, space);
+    if let Some(act) = with_outcome(act, status) {
+        to.write(entry, 0, |to| encode(&act, to));
+    }
+}
+
+/// Returns the status of a call, which is parked if it has no outcome.
+pub(super) fn status_of<'a>(
+    kind: Kind,
+    outcome: Option<&'a Outcome>,
+    shows_values: bool,
+    space: &'a mut Vec<u8>,
+) -> Status<'a> {
+    match (kind, outcome) {
+        (_, None) => Status::Waiting,
+        // This result only tells `with_outcome` whether anything has happened.
+        (Kind::Creation | Kind::Removal, Some(outcome @ Outcome::Returned(_))) => {
+            Status::of(outcome, space)
         }
-        _ => {
-            let act = own.and_then(Act::decode).and_then(|act| with_outcome(act, outcome));
-            let Some(mut act) = act else { return };
-            if hides_arguments && act.arguments != Kept::Nothing {
-                act.arguments = Kept::Hidden;
-            }
-            if hides_outcome {
-                act.outcome = act.outcome.hidden();
-            }
-            to.write(entry, 0, |to| encode(&act, to));
-        }
+        (_, Some(outcome)) if shows_values => Status::of(outcome, space),
+        (_, Some(outcome)) => Status::of_unrecorded(outcome, space),
     }
 }
 

@@ -117,7 +117,7 @@ fn check_request(
         request.ok_or(UpgradeError::InvalidRequest)?;
     changes.renamed.retain(|old, new| catalog.resolve(old) != new);
     let is_same = code.fingerprint.differing(&catalog.code.fingerprint).is_empty()
-        && code.fingerprint.has_same_unrecorded(&catalog.code.fingerprint)
+        && code.fingerprint.has_same_marks(&catalog.code.fingerprint)
         && code.classes() == catalog.code.classes();
     let code = if is_same { Arc::clone(&catalog.code) } else { Arc::new(code) };
     let migration = Migration { changes, options, ..state.migration_to(code, timeout) };

@@ -4,16 +4,20 @@
 use bytes::Bytes;
 use concoord_protocol::call::{Call, CallId, Caller, Outcome, Refusal};
 use concoord_protocol::code::Migration;
-use concoord_protocol::operation::Operation;
+use concoord_protocol::fingerprint::Fingerprint;
+use concoord_protocol::operation::{Operation, WATCH_WITHOUT_ARGUMENTS};
 use concoord_protocol::value::{
     Arguments, Collection, EncodedArguments, Exception, SizeLimit, Value, ValueError, ValueWriter,
+    encoded_item, secrets,
 };
+use concoord_protocol::version::Version;
 
 use super::applying::{Applying, Effect, outcome_of};
 use super::directory::ObjectId;
 use super::state::State;
 use super::watches::Taken;
 use crate::object::Output;
+use crate::old_versions::machine::hides_from_watchers;
 
 /// Whether a call with these arguments ends its watch.
 pub(super) fn is_end(arguments: &Arguments) -> bool {
@@ -21,7 +25,15 @@ pub(super) fn is_end(arguments: &Arguments) -> bool {
 }
 
 /// Starts, continues or ends a watch.
-pub(super) fn watch(at: &mut Applying<'_>, object: ObjectId, call: &Call, arguments: &Arguments) {
+pub(super) fn watch(
+    at: &mut Applying<'_>,
+    (object, is_hosted): (ObjectId, bool),
+    call: &Call,
+    arguments: &Arguments,
+) {
+    let hides_arguments = is_hosted
+        && at.state.view.version >= Version::V6
+        && arguments.keyword.iter().any(|(name, _)| name == WATCH_WITHOUT_ARGUMENTS);
     let caller = Caller { session: call.session, thread: call.thread };
     let step = at.state.step;
     let too_many = Outcome::Refused(Refusal::TooManyCalls);
@@ -44,7 +56,7 @@ pub(super) fn watch(at: &mut Applying<'_>, object: ObjectId, call: &Call, argume
             match at.state.watches.take(object, caller, u64::try_from(*after).unwrap_or(0)) {
                 Taken::TooMany => too_many,
                 Taken::Changes(changes) => outcome_of(
-                    list_of_changes(&changes)
+                    list_of_changes(&changes, hides_arguments)
                         .map_err(|error| Exception::builtin("ValueError", error.to_string())),
                 ),
                 Taken::Missed => {
@@ -97,20 +109,39 @@ pub(super) fn notify_call(at: &mut Applying<'_>, object: ObjectId, call: &Call) 
     }
 }
 
-/// Returns an edit or a call of an unrecorded method without its arguments, and `None` for any other
-/// call. An edit may contain private attributes, which the right to watch does not cover.
-pub(super) fn without_secrets(state: &State, class: &str, call: &Call) -> Option<Call> {
-    // The new code may run a call that waits for an upgrade.
-    let is_marked_soon = state.upgrade.as_ref().filter(|it| it.is_paused).is_some_and(|upgrade| {
-        let Migration { code, changes, .. } = &upgrade.migration;
-        let class = changes.renamed.get(class).map_or(class, String::as_str);
-        code.fingerprint.is_unrecorded(class, &call.method)
-    });
-    let edit = Operation::Edit;
-    let is_edit = call.method == edit.method() && state.view.version >= edit.first_version();
-    let is_marked = state.catalog.code.fingerprint.is_unrecorded(class, &call.method);
-    (is_edit || state.has_history() && (is_marked || is_marked_soon))
-        .then(|| Call { method: call.method.clone(), ..Call::default() })
+/// Returns the method of a hosted call, and the arguments that its watchers may get: none unless the
+/// method is recorded. An edit has none either, since it may contain private attributes.
+pub(super) fn without_secrets(state: &State, class: &str, call: &Call) -> Call {
+    let arguments = if state.view.version < Version::V6 {
+        (!hides_from_watchers(state, class, &call.method)).then(|| call.arguments.clone())
+    } else {
+        let is_recorded = call.method != Operation::Edit.method()
+            && state
+                .marks_for(class)
+                .all(|(marks, class)| marks.is_recorded(class, &call.method, &call.arguments));
+        let masked = is_recorded.then(|| secrets::masked(&call.arguments)).flatten();
+        masked.map(|it| it.into_owned().into())
+    };
+    Call {
+        method: call.method.clone(),
+        arguments: arguments.unwrap_or_default(),
+        ..Call::default()
+    }
+}
+
+impl State {
+    /// Returns the fingerprint of each code that may run a new call, with its name for the class. The
+    /// new code may run a call that waits for an upgrade.
+    pub(crate) fn marks_for<'a>(
+        &'a self,
+        class: &'a str,
+    ) -> impl Iterator<Item = (&'a Fingerprint, &'a str)> {
+        let next = self.upgrade.as_ref().filter(|it| it.is_paused).map(|upgrade| {
+            let Migration { code, changes, .. } = &upgrade.migration;
+            (&code.fingerprint, changes.renamed.get(class).map_or(class, String::as_str))
+        });
+        std::iter::once((&self.catalog.code.fingerprint, class)).chain(next)
+    }
 }
 
 /// Returns `(method, args, kwargs)`.
@@ -130,14 +161,26 @@ fn call_as_change(call: &Call) -> Result<Output, ValueError> {
 }
 
 /// Returns a list of steps, each with its changes.
-fn list_of_changes(steps: &[(u64, Vec<Bytes>)]) -> Result<Output, ValueError> {
+fn list_of_changes(
+    steps: &[(u64, Vec<Bytes>)],
+    hides_arguments: bool,
+) -> Result<Output, ValueError> {
     let mut to = ValueWriter::new(SizeLimit::NONE);
     to.begin(Collection::List, steps.len());
     for (step, changes) in steps {
         to.begin(Collection::Tuple, 2);
         to.value(&Value::from(*step), 2)?;
         to.begin(Collection::List, changes.len());
-        changes.iter().try_for_each(|change| to.copy(change, 3))?;
+        for change in changes {
+            if hides_arguments {
+                to.begin(Collection::Tuple, 3);
+                to.copy(encoded_item(change, 0).unwrap_or_default(), 4)?;
+                to.begin(Collection::Tuple, 0);
+                to.begin_map(0);
+            } else {
+                to.copy(change, 3)?;
+            }
+        }
     }
     Ok(Output::Encoded(to.into_bytes()))
 }

@@ -6,7 +6,7 @@
 //!
 //! The machine does not see what a hosted method changes. So each call that is not read-only counts
 //! as a change before it runs, even if it then raises; timers and hooks don't count. The
-//! fingerprint of the code tells which methods are unrecorded.
+//! fingerprint of the code tells which methods are recorded. Only their calls keep arguments.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -45,6 +45,14 @@ impl State {
     }
 }
 
+/// Whether the watchers of a hosted call get no arguments, by the rule before version 6.
+pub(crate) fn hides_from_watchers(state: &State, class: &str, method: &str) -> bool {
+    let edit = Operation::Edit;
+    let is_marked = || state.marks_for(class).any(|(it, class)| it.is_unrecorded(class, method));
+    (method == edit.method() && state.view.version >= edit.first_version())
+        || (state.has_history() && is_marked())
+}
+
 /// Adapts the state of a new cluster to the cluster's version. The initial state suits both the old and
 /// the new versions.
 pub(crate) fn fit_founded(state: &mut State, classes: &Classes) {

@@ -44,10 +44,13 @@ pub(super) fn load(py: Python<'_>, runner: &Runner, key: &Key, due: &[Bytes]) ->
     let objects = runner.objects();
     if runner.rules().contains_failures && !objects.is_set_aside(key) {
         let loaded = load_as_unit(py, runner, key).map(|object| object.check_loaded());
-        if let Some(Err(reason)) = &loaded {
-            runner
-                .host()
-                .warn(py, &format!("timers and hooks wait, since {}", reason.value(py)))?;
+        if matches!(loaded, Some(Err(_))) {
+            // The reason may quote a stored value, so only callers get it.
+            let object = key.described(py);
+            let text = format!(
+                "timers and hooks wait, since {object} can't be loaded: call it to see why"
+            );
+            runner.host().warn(py, &text)?;
         }
         if !matches!(loaded, Some(Ok(()))) {
             let failure = FailedLoad {

@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use concoord_convert::arguments::Arguments;
 use concoord_protocol::call::{CallId, SessionId};
+use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::version::Version;
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyDict, PyList, PySet, PyString, PyTuple};
@@ -52,6 +54,7 @@ python_class! {
     Host {
         fn load(names: &[String], sources: Option<BTreeMap<&str, &[u8]>>, default: &str) -> Any<'py>;
         fn unrecorded() -> BTreeMap<String, Option<BTreeSet<String>>>;
+        fn recorded() -> BTreeMap<String, (Option<BTreeSet<String>>, BTreeSet<String>)>;
         fn take_objects() -> Vec<Adopted<'py>>;
         fn activate(running: impl IntoPyObject<'py>);
         fn classes() -> Vec<Any<'py>>;
@@ -128,6 +131,24 @@ python_class! {
         fn describe_types(class: &str, listed: &[u8], renamed: &BTreeMap<String, String>, direction: u8) -> PyBackedBytes;
         fn compare_types(pipe: i32);
         fn migrate_page(pipe: i32, upgrade: Upgrade) -> Any<'py>;
+    }
+}
+
+impl Host {
+    /// Returns the fingerprint of these parts, and of the recorded and unrecorded methods.
+    pub(crate) fn with_marks(
+        &self,
+        py: Python<'_>,
+        mut parts: BTreeMap<String, String>,
+    ) -> PyResult<Fingerprint> {
+        for (class, methods) in self.unrecorded(py)? {
+            parts.extend([Fingerprint::unrecorded_entry(&class, methods.as_ref())]);
+        }
+        for (class, (methods, with_secrets)) in self.recorded(py)? {
+            parts.extend([Fingerprint::recorded_entry(&class, methods, &with_secrets)]);
+        }
+        Fingerprint::new(parts)
+            .ok_or_else(|| PyValueError::new_err("the list of imported files is too long"))
     }
 }
 

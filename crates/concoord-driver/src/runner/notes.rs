@@ -4,14 +4,13 @@
 //! The replica records each client's call by itself, so an ordinary call needs no note, and the
 //! worker sends nothing. Notes describe timers, hooks, inner calls, the calls of transactions, and
 //! the ends of parked calls. Each such occurrence is an *act*. Notes also say which arguments and
-//! results the history must hide.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! results the history may show: it shows none without a note.
 
 use bytes::Bytes;
 use concoord_convert::arguments::Arguments;
 use concoord_convert::value::{sketch, sketch_arguments};
 use concoord_protocol::call::{CallId, Outcome, SessionId};
+use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::history::{Act, Caller, Kept, Kind, Note, Status, append_part, encode};
 use concoord_protocol::limits::METHOD_BYTES_MAX;
 use concoord_protocol::message::{MethodCall, StepProgress};
@@ -31,14 +30,11 @@ const INNER_CALLS_MAX: u64 = 10_000;
 /// message.
 const MESSAGE_BYTES: usize = 256 << 10;
 
-/// The methods whose arguments and results the history must hide, by class name. `None` stands for
-/// all methods of the class.
-pub(crate) type Unrecorded = BTreeMap<String, Option<BTreeSet<String>>>;
-
 #[derive(Default)]
 struct StepNotes {
     is_wanted: bool,
-    unrecorded: Unrecorded,
+    /// The entries of the fingerprint that list the recorded and the unrecorded methods.
+    marks: Fingerprint,
     all: Vec<Noted>,
     /// The calls, timers and hooks that have begun and not yet ended, outermost first. This
     /// includes the step's own call.
@@ -47,6 +43,7 @@ struct StepNotes {
 }
 
 #[derive(Clone, Copy, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Open {
     /// The index of this act's note in `StepNotes::all`. The step's own call has no note there, so
     /// for that call, this is the index of the first note inside of it.
@@ -54,6 +51,8 @@ struct Open {
     is_noted: bool,
     caller: Option<CallId>,
     is_hidden: bool,
+    /// Whether the values of all calls inside of this one are hidden, too.
+    hides_inner: bool,
     /// Whether a call inside of this one has failed, and the history hides that call's outcome. If
     /// this call fails too, its exception may repeat the hidden one, and must be hidden as well.
     has_hidden_failure: bool,
@@ -75,22 +74,19 @@ struct Noted {
 }
 
 impl StepNotes {
-    fn is_unrecorded(&self, class: &str, method: &str) -> bool {
-        let method = concoord_protocol::facet::name_in_python(method);
-        let methods = self.unrecorded.get(class);
-        methods.is_some_and(|it| it.as_ref().is_none_or(|it| it.contains(method)))
-    }
-
     /// Begins to record a call, a timer or a hook. An inner call or removal inherits the caller of
-    /// the method that makes it. If the history hides that method's values, it also hides the
-    /// inner call's values.
+    /// the method that makes it. If that method is marked as `unrecorded`, the history also hides
+    /// the inner call's values.
     fn begin(&mut self, mut noted: Noted, is_noted: bool) {
         let is_inner = matches!(noted.kind, Kind::InnerCall | Kind::Removal);
         let outer = match self.open.last() {
             Some(outer) if is_inner => *outer,
             Some(_) | None => Open::default(),
         };
-        let is_hidden = outer.is_hidden || self.is_unrecorded(&noted.class, &noted.method);
+        let Noted { class, method, arguments, .. } = &noted;
+        let arguments = arguments.as_deref().unwrap_or_default();
+        let hides_inner = outer.hides_inner || self.marks.is_unrecorded(class, method);
+        let is_hidden = hides_inner || !self.marks.is_recorded(class, method, arguments);
         noted.caller = noted.caller.or(outer.caller);
         let depth = u8::try_from(self.open.len()).unwrap_or(u8::MAX);
         self.open.push(Open {
@@ -98,6 +94,7 @@ impl StepNotes {
             is_noted,
             caller: noted.caller,
             is_hidden,
+            hides_inner,
             has_hidden_failure: false,
         });
         if is_noted {
@@ -233,8 +230,8 @@ impl Noted {
 pub(crate) struct Notes(Exclusive<StepNotes>);
 
 impl Notes {
-    pub(crate) fn new(unrecorded: Unrecorded) -> Self {
-        Self(Exclusive::new(StepNotes { unrecorded, ..StepNotes::default() }))
+    pub(crate) fn new(marks: Fingerprint) -> Self {
+        Self(Exclusive::new(StepNotes { marks, ..StepNotes::default() }))
     }
 
     pub(crate) fn set_wanted(&self, is_wanted: bool) {
@@ -248,7 +245,11 @@ impl Notes {
             let own = Open {
                 at: notes.all.len(),
                 caller: call.map(|call| call.id),
-                is_hidden: call.is_some_and(|it| notes.is_unrecorded(&it.object.class, &it.method)),
+                is_hidden: !call.is_some_and(|it| {
+                    notes.marks.is_recorded(&it.object.class, &it.method, &it.arguments)
+                }),
+                hides_inner: call
+                    .is_some_and(|it| notes.marks.is_unrecorded(&it.object.class, &it.method)),
                 ..Open::default()
             };
             notes.open.clear();
@@ -265,10 +266,11 @@ impl Notes {
     ) {
         self.change(|notes| {
             notes.add_omitted();
-            let own = notes.open.first().copied().unwrap_or_default();
+            let hidden = Open { is_hidden: true, ..Open::default() };
+            let own = notes.open.first().copied().unwrap_or(hidden);
             notes.open.clear();
             let hides_outcome = own.hides(outcome);
-            if notes.all.is_empty() && !hides_outcome {
+            if notes.all.is_empty() && own.is_hidden {
                 return;
             }
             let mut messages = Messages { number, bytes: Vec::new(), to };

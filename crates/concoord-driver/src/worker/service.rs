@@ -7,7 +7,6 @@ use std::time::Instant;
 use concoord_convert::interface::PythonInterface;
 use concoord_os::SharedPage;
 use concoord_protocol::code::{Code, Sources};
-use concoord_protocol::fingerprint::Fingerprint;
 use concoord_protocol::message::{FromWorker, HostedCall, StepProgress, ToWorker};
 use concoord_protocol::platform::Platform;
 use concoord_protocol::version::Version;
@@ -280,14 +279,7 @@ impl<'py> Service<'py> {
         let sources =
             sources.map(|all| all.iter().map(|(path, text)| (&**path, &**text)).collect());
         let loaded: Loaded = self.host.load(self.py, classes, sources, default_class)?.extract()?;
-        let mut parts = loaded.fingerprint;
-        for (class, methods) in self.host.unrecorded(self.py)? {
-            let (name, digest) = Fingerprint::unrecorded_entry(&class, methods.as_ref());
-            parts.insert(name, digest);
-        }
-        let Some(fingerprint) = Fingerprint::new(parts) else {
-            return Err(PyValueError::new_err("the list of imported files is too long"));
-        };
+        let fingerprint = self.host.with_marks(self.py, loaded.fingerprint)?;
         let interfaces = loaded.interfaces.into_iter().map(TryInto::try_into);
         let code = Code {
             fingerprint,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::json_mark::JSON_MARK;
 pub use crate::value::shortened::{KEPT_BYTES_MAX, OMISSION};
-use crate::value::{Arguments, Value, shortened};
+use crate::value::{Arguments, Value, secrets, shortened};
 
 /// An encoded value, or encoded arguments, as far as a record has them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,7 +12,7 @@ pub enum Kept<'a> {
     /// There is no such value.
     #[default]
     Nothing,
-    /// It is left out, since the method is or may be marked as `unrecorded`.
+    /// It is left out, since the method is not marked as `recorded`, or the object was erased.
     Hidden,
     /// All of it.
     Whole(#[serde(serialize_with = "as_bytes")] &'a [u8]),
@@ -21,12 +21,18 @@ pub enum Kept<'a> {
 }
 
 impl<'a> Kept<'a> {
-    /// Keeps encoded bytes, which need not be valid. If they are long, it uses `space`.
+    /// Keeps encoded bytes, which need not be valid, and masks their secrets. It may use `space`.
     pub fn of(encoded: &'a [u8], space: &'a mut Vec<u8>) -> Self {
-        if encoded.len() <= KEPT_BYTES_MAX {
-            return Self::Whole(encoded);
+        let Some(masked) = secrets::masked(encoded) else { return Self::Hidden };
+        let changed = (*masked != *encoded).then_some(&*masked);
+        match changed {
+            None if encoded.len() <= KEPT_BYTES_MAX => return Self::Whole(encoded),
+            Some(plain) if plain.len() <= KEPT_BYTES_MAX => {
+                plain.clone_into(space);
+                return Self::Whole(space);
+            }
+            _ => shortened::shorten(changed.unwrap_or(encoded), space),
         }
-        shortened::shorten(encoded, space);
         Self::Cut(space)
     }
 

@@ -15,6 +15,7 @@ use concoord_protocol::transaction;
 
 use super::listings::{Filtered, Listings, NEEDED_METHOD, search_of};
 use super::searched_fields::{self, SearchedFields};
+use super::watchers;
 use crate::node::replica_handle::ReplicaHandle;
 
 /// Maximum bytes of the arguments of a search, which has four names.
@@ -69,6 +70,15 @@ impl Authorizer {
             && !self.sees_all_states(&call.object)
         {
             searched_fields::restrict(call);
+        }
+        if let Request::Call(call) = &mut request
+            && call.method == Operation::Watch.method()
+            && self.identity.client_name().is_some()
+            && self
+                .check_right(Right::Admin, &call.object, Operation::ReadHistory.method())
+                .is_err()
+        {
+            watchers::restrict(call);
         }
         match &self.listings {
             Some(listings) => listings.forward(request),

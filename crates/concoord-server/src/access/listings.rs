@@ -27,6 +27,12 @@ const OWN: u64 = 1 << 63;
 /// A client sees the name of an object if it may describe the object.
 pub(super) const NEEDED_METHOD: &str = Operation::Describe.method();
 
+/// Returns the methods of which a client needs one to see an object of this class in a list. The
+/// metrics of jobs name each queue whose `counts` the client may read.
+fn revealing_methods(class: &str) -> &'static [&'static str] {
+    if class == "concoord.object.jobs.Jobs" { &[NEEDED_METHOD, "counts"] } else { &[NEEDED_METHOD] }
+}
+
 /// The unfinished lists of one connection.
 pub(super) struct Listings {
     rights: Rights,
@@ -76,7 +82,11 @@ impl Listings {
     fn read(&self, mut listing: Listing) -> Request {
         let (class, after) = listing.search.position();
         let start = self.replica.with_names(class, |names| {
-            names.filter_map(|class| self.rights.next_start(class, after, NEEDED_METHOD)).min()
+            let start = |class| {
+                let methods = revealing_methods(class).iter();
+                methods.filter_map(|method| self.rights.next_start(class, after, method)).min()
+            };
+            names.filter_map(start).min()
         });
         listing.search.skip_before(start);
         let arguments = listing.search.to_arguments().encode().expect("they are flat");
@@ -114,10 +124,11 @@ impl Listings {
 
     fn is_readable(&self, ObjectName { class, name }: &ObjectName) -> bool {
         self.replica.with_names(class, |names| {
-            names
-                .filter(|class| self.rights.allows(Right::Read, class, name, NEEDED_METHOD))
-                .count()
-                > 0
+            let is_allowed = |class: &&str| {
+                let mut methods = revealing_methods(class).iter();
+                methods.any(|method| self.rights.allows(Right::Read, class, name, method))
+            };
+            names.filter(is_allowed).count() > 0
         })
     }
 }

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 from concoord._base import code_notes
 from concoord._base.index import Index
 from concoord._base.interface import CREATE, INIT, READ_ONLY
-from concoord._base.unrecorded import unrecorded
+from concoord._base.recording import unrecorded
 from concoord._host.state.records import RecordFormat
 
 if TYPE_CHECKING:

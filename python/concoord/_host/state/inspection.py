@@ -89,7 +89,8 @@ def _declared_holders(instance: Any, name: str) -> dict[int, float]:
     except Exception as error:
         # One class must not keep operators from listing the holders of the others.
         hook = f"{type(instance).__name__}.{HOLDERS_HOOK}"
-        sys.stderr.write(f"WARNING: {hook} must return a dict of sessions and times: {error!r}\n")
+        reason = type(error).__name__
+        sys.stderr.write(f"WARNING: {hook} must return a dict of sessions and times: {reason}\n")
         return {}
     return dict(sorted(found.items(), key=lambda item: item[1]))
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use concoord_protocol::code::{Code, READY_MADE_FOLDER};
 use concoord_protocol::code_notes::{OUTLINES, RUN_MIGRATIONS};
-use concoord_protocol::fingerprint::{Fingerprint, UNRECORDED};
+use concoord_protocol::fingerprint::{Fingerprint, marked_class};
 use concoord_server::hosting::local_code;
 use concoord_server::hosting::next_code::{self, Findings, Installed};
 use concoord_server::node::config::WorkerSpec;
@@ -163,7 +163,7 @@ fn part_of(code: &Code, is_wanted: impl Fn(&str) -> bool) -> Result<Code, Failur
     part.interfaces.retain(|it| is_wanted(&it.class));
     part.sources.retain(|file, _| is_wanted(file));
     let parts =
-        code.fingerprint.parts().filter(|(name, _)| is_wanted(name.trim_start_matches(UNRECORDED)));
+        code.fingerprint.parts().filter(|(name, _)| is_wanted(marked_class(name).unwrap_or(name)));
     Ok(Code { fingerprint: fingerprint(parts)?, ..part })
 }
 

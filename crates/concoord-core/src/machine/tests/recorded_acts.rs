@@ -74,14 +74,14 @@ fn each_hold_of_a_lock_has_a_beginning_and_an_end() {
     assert_eq!(
         harness.records(),
         [
-            "s1 call deploy acquire () returned 1",
-            "s2 call deploy acquire () waiting",
-            "s3 call deploy acquire () waiting",
-            "s1 call deploy release () returned None",
+            "s1 call deploy acquire (hidden) returned 1",
+            "s2 call deploy acquire (hidden) waiting",
+            "s3 call deploy acquire (hidden) waiting",
+            "s1 call deploy release (hidden) returned None",
             "^0 s2 wait_end deploy acquire returned 4",
             "s2 session_end deploy expired",
             "^0 s3 wait_end deploy acquire returned 5",
-            "s1 call deploy acquire () waiting",
+            "s1 call deploy acquire (hidden) waiting",
             "s3 removal deploy done",
             "^0 s1 wait_end deploy acquire raised ObjectRemovedError",
         ]
@@ -121,14 +121,14 @@ fn timer_that_ends_a_lease_names_its_holder() {
 }
 
 #[test]
-fn timer_of_a_map_names_its_key() {
+fn timer_of_a_map_hides_its_key() {
     let mut harness = recording();
     let arguments = vec!["key".into(), "value".into(), false.into(), Value::Int(1)];
     harness.call_with(1, 1, &object(MAP, "m"), "put", arguments);
     harness.records();
     harness.time = 1000;
     harness.apply(Command::Wake);
-    assert_eq!(harness.records(), ["timer m remove (key) done"]);
+    assert_eq!(harness.records(), ["timer m remove (hidden) done"]);
 }
 
 #[test]
@@ -153,8 +153,8 @@ fn refusals_are_recorded_but_not_reads_and_repeats() {
     }
     let records = harness.records();
     assert_eq!(records.len(), 2, "{records:?}");
-    assert_eq!(records[0], "s1 call increment () refused");
-    assert!(records[1].starts_with("s1 call increment () returned"));
+    assert_eq!(records[0], "s1 call increment (hidden) refused");
+    assert!(records[1].starts_with("s1 call increment (hidden) returned"));
 }
 
 #[test]
@@ -173,10 +173,10 @@ fn calls_of_a_failed_transaction_are_undone() {
         harness.records(),
         [
             "s1 transaction raised FailedCall",
-            "^0 s1 call m put (k, v) returned None undone",
-            "^0 s1 call m put () raised TypeError undone",
+            "^0 s1 call m put (hidden) returned undone",
+            "^0 s1 call m put (hidden) raised TypeError undone",
             "s1 transaction done",
-            "^0 s1 call m put (k, v) returned None",
+            "^0 s1 call m put (hidden) returned",
         ]
     );
 }
@@ -197,10 +197,10 @@ fn records_wait_for_earlier_steps_of_the_worker() {
     assert_eq!(
         harness.records(),
         [
-            "s1 call x work (secret) returned 7",
-            "s1 call 1 acquire () returned 2",
+            "s1 call x work (hidden) returned",
+            "s1 call 1 acquire (hidden) returned 2",
             "s1 call x work (hidden) refused",
-            "s1 call 3 acquire () returned 4",
+            "s1 call 3 acquire (hidden) returned 4",
         ]
     );
 }

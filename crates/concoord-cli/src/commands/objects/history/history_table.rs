@@ -181,12 +181,13 @@ fn outcome(act: &Act<'_>) -> String {
                 format!("acquired, fencing token {}", text(&token))
             }
             Some(value) => text(&value),
-            None => hidden(kept).into(),
+            None => act.outcome.word().into(),
         },
-        Status::Raised(_, class, kept) => {
+        Status::Raised(_, class, Kept::Hidden) => format!("raised {class}"),
+        Status::Raised(_, class, _) => {
             let args = act.outcome.exception().unwrap_or_default().args;
             let args: Vec<_> = args.iter().map(text).collect();
-            format!("raised {class}({}{})", args.join(", "), hidden(kept))
+            format!("raised {class}({})", args.join(", "))
         }
         Status::Refused(reason) => format!("refused: {reason}"),
         Status::Done | Status::Waiting | Status::Closed | Status::Expired => {
@@ -200,7 +201,7 @@ fn text(value: &Value) -> String {
 }
 
 fn hidden(kept: Kept<'_>) -> &'static str {
-    if kept == Kept::Hidden { "<unrecorded>" } else { "" }
+    if kept == Kept::Hidden { OMISSION } else { "" }
 }
 
 /// Whether this is a built-in class that clients acquire.
