@@ -32,6 +32,8 @@ pub(crate) struct HttpCall {
     form: ResultForm,
     /// Whether the call acquires or releases something that belongs to its session.
     needs_session: bool,
+    /// The object and the method of this call, or of each call of a transaction.
+    targets: Vec<(ObjectName, String)>,
     /// Counts the arguments towards the budget of the token.
     _memory: Option<OwnedSemaphorePermit>,
 }
@@ -83,6 +85,7 @@ impl HttpCall {
             needs_session: builtin::declarations()
                 .get(&object.class)
                 .is_some_and(|it| needs_session(it, method, &arguments)),
+            targets: vec![(object.clone(), method.into())],
             options: CallOptions {
                 object: Some(object),
                 guard: guard.map(|text| parse_guard(&text, classes)).transpose()?,
@@ -113,7 +116,10 @@ impl HttpCall {
         // The caller is part of what an idempotency key identifies. So a retry in another session is
         // refused: the stored result may claim a lock that the first session has lost.
         self.options.thread = session.as_ref().map(SessionInUse::caller);
-        let form = self.form;
+        let (form, targets) = (self.form, std::mem::take(&mut self.targets));
+        let is_admin = |at: usize| {
+            targets.get(at).is_some_and(|(object, method)| token_client.is_admin(object, method))
+        };
         let field =
             if self.method == Operation::Transaction.method() { "results" } else { "result" };
         let WarnedResult { result, warnings } = match idempotency_key {
@@ -137,7 +143,11 @@ impl HttpCall {
         }
         let result = match result {
             Ok(result) => form.write(&result),
-            Err(error) => return Err(Problem::from(error).with_warnings(warnings)),
+            Err(error) => {
+                return Err(Problem::from(error)
+                    .with_warnings(warnings)
+                    .with_traceback_if(is_admin));
+            }
         };
         if warnings.is_empty() {
             return Ok(format!("{{\"{field}\":{result}}}\n"));

@@ -116,7 +116,10 @@ pub(crate) async fn remove(
         client.call_warned(key, &options, method, &arguments, timeout).await;
     let existed = match result {
         Ok(existed) => existed == Value::Bool(true),
-        Err(error) => return Err(Problem::from(error).with_warnings(warnings)),
+        // Only a client with `--admin` gets as far as to run a hook.
+        Err(error) => {
+            return Err(Problem::from(error).with_warnings(warnings).with_traceback_if(|_| true));
+        }
     };
     if warnings.is_empty() {
         return Ok(json!({ "removed": existed }));

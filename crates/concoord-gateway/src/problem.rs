@@ -47,6 +47,8 @@ pub(crate) struct Problem {
     detail: String,
     /// The exception that the method raised.
     exception: Option<Box<Exception>>,
+    /// Whether the client may see the traceback of the exception, which has lines of the source.
+    shows_traceback: bool,
     /// The position of the call at which a transaction has failed.
     call: Option<usize>,
     /// The name and the value of a header of the reply.
@@ -81,6 +83,7 @@ impl ProblemKind {
             kind: self,
             detail,
             exception: None,
+            shows_traceback: false,
             call: None,
             header: None,
             warnings: Box::default(),
@@ -152,7 +155,16 @@ impl Problem {
         Self { warnings: warnings.into(), ..self }
     }
 
+    /// Shows the traceback if `is_admin` holds. It gets the position of the failed call, or 0.
+    pub(crate) fn with_traceback_if(self, is_admin: impl FnOnce(usize) -> bool) -> Self {
+        Self { shows_traceback: is_admin(self.call.unwrap_or_default()), ..self }
+    }
+
     pub(crate) fn to_json(&self, integers: Integers) -> String {
+        let mut exception = self.exception.clone();
+        if let Some(exception) = exception.as_mut().filter(|_| !self.shows_traceback) {
+            exception.traceback.clear();
+        }
         let (status, name, title) = self.kind.describe();
         let details = Details {
             r#type: format!("urn:concoord:{name}"),
@@ -160,7 +172,7 @@ impl Problem {
             status,
             detail: &self.detail,
             call: self.call,
-            exception: self.exception.as_deref().map(AsJson),
+            exception: exception.as_deref().map(AsJson),
             errors: self.exception.as_deref().and_then(field_errors).map(AsJson),
             partly_run: self.exception.as_deref().is_some_and(Exception::is_partly_run),
             warnings: &self.warnings,

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use concoord::history::OtherReplicas;
 use concoord::tokio::Client;
-use concoord::{Arguments, Bootstrap, Interface, Options, SessionState, Value};
+use concoord::{Arguments, Bootstrap, Interface, ObjectName, Options, SessionState, Value};
 use concoord_auth::{Identity, Right, TOKEN_BYTES_MAX, Token};
 use concoord_protocol::call::Origin;
 use concoord_protocol::classes::{Interfaces, Prefer};
@@ -187,6 +187,12 @@ impl TokenClient {
             return Err(two_clusters(self.cluster, view.cluster));
         }
         Ok(client)
+    }
+
+    /// Whether the token has `--admin` for that method. The replicas have confirmed its claim.
+    pub(crate) fn is_admin(&self, object: &ObjectName, method: &str) -> bool {
+        let identity = self.token.claim().parse::<Identity>();
+        identity.is_ok_and(|it| it.check(Right::Admin, &object.class, &object.name, method).is_ok())
     }
 
     /// Whether the client finds only replicas of another cluster, as after a restore.

@@ -1,6 +1,6 @@
 //! Turns the body of `POST /v1/transaction` into the call that carries a transaction.
 
-use concoord::{Error, Transaction};
+use concoord::{Error, ObjectName, Transaction};
 use concoord_protocol::limits::TRANSACTION_CALLS_MAX;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::transaction::Flaw;
@@ -42,13 +42,14 @@ impl HttpCall {
         let [plain] = parameters(head, ["plain"])?;
         let form = ResultForm::parse(plain.as_deref())?;
         let (mut transaction, mut needs_session) = (Transaction::new(), false);
+        let mut targets = Vec::new();
         for (position, inner) in parse_body(&text)?.into_iter().enumerate() {
-            let added = inner.add_to(&mut transaction, form, token_client).await;
+            let added = inner.add_to(&mut transaction, &mut targets, form, token_client).await;
             needs_session |= added.map_err(|problem| problem.at_call(Some(position)))?;
         }
         let (options, method, arguments) = transaction.as_call();
         let (method, arguments) = (method.into(), arguments.clone());
-        Ok(Self { options, method, arguments, form, needs_session, _memory: Some(memory) })
+        Ok(Self { options, method, arguments, form, needs_session, targets, _memory: Some(memory) })
     }
 }
 
@@ -67,10 +68,11 @@ fn parse_body(text: &str) -> Result<Vec<InnerCall>, Problem> {
 }
 
 impl InnerCall {
-    /// Adds this to a transaction. Returns whether it needs a session.
+    /// Adds this to a transaction and its targets. Returns whether it needs a session.
     async fn add_to(
         self,
         transaction: &mut Transaction,
+        targets: &mut Vec<(ObjectName, String)>,
         form: ResultForm,
         token_client: &TokenClient,
     ) -> Result<bool, Problem> {
@@ -92,6 +94,7 @@ impl InnerCall {
         if let Err(Error::Refused(flaw)) = added {
             return Err(ProblemKind::BadRequest.with(flaw));
         }
+        targets.push((object, method));
         Ok(added.map(|()| needs_session)?)
     }
 }
