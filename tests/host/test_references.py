@@ -180,16 +180,15 @@ def test_erasure_warns_of_a_child_that_left_its_parent_before_its_removal(db):
         concoord.remove(db.get(Author, "ann"), erase=True)
 
 
-def test_removal_during_an_erasure_warns_if_it_has_too_many_ancestors(db, recwarn):
+def test_removal_during_an_erasure_erases_a_very_deep_descendant(db, recwarn):
     db.get(Desk).write("ann", 2, 400)
     names = ["ann 399", *map(str, range(101))]
     for original, name in itertools.pairwise(names):
         db.get(Book, name).set(original=original)
     concoord.remove(db.get(Author, "ann"), erase=True)
     assert db.remove(Book, "100")
-    assert "over 100 ancestors" in str(recwarn.pop(ConcoordWarning).message)
     assert db.remove(Book, "99")
-    assert (db.emitted(Book, "100"), db.emitted(Book, "99")) == (["set"], [])
+    assert (db.emitted(Book, "100"), db.emitted(Book, "99")) == ([], [])
     assert not recwarn
 
 

@@ -801,6 +801,13 @@ impl Replica {
         timer.into_iter().chain(proposal).min()
     }
 
+    /// Returns whether the worker has unfinished steps, or background work is due within that time.
+    #[must_use]
+    pub fn has_work_within(&self, time: Duration) -> bool {
+        self.base.machine.steps().bytes() > 0
+            || self.next_timer().is_some_and(|at| at <= self.base.now() + time)
+    }
+
     /// Returns what this replica may propose now.
     fn capacity(&self) -> Capacity {
         if self.base.facts().awaits_version_raise() {

@@ -150,6 +150,8 @@ class Rules:
     """An upgrade refuses an incomplete rename of an attribute, and another type of container."""
     refuses_unknown_shapes: bool = _since(6)
     """A conversion refuses a value of an updated package if nothing tells its old fields."""
+    erases_at_any_depth: bool = _since(6)
+    """A descendant that is removed during an erasure is erased, however many ancestors it has."""
     marks_secrets: bool = _since(6)
     """An instance of a subclass of `SecretStr` or the like is sent with a mark."""
     freezes_instances: bool = _since(6)

@@ -447,7 +447,7 @@ class Host:
 
         An ancestor is an object whose removal reaches this object through `on_remove="cascade"`.
 
-        The worker stops searching for an erased ancestor after 100 ancestors.
+        Before cluster version 6, the worker stops searching for an erased one after 100 ancestors.
         """
         caller_warnings.add(
             f"an object of {class_name} with over 100 ancestors was removed during an erasure. If "

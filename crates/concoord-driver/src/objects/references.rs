@@ -23,9 +23,9 @@ use crate::python::host::Any;
 /// The search for references to missing parents reads this many index entries at a time.
 const PAGE_KEYS: usize = 1024;
 
-/// To find out whether an ancestor of an object is being erased, the worker loads at most this many
-/// ancestors. The ancestors are the parent to which the object refers through an index, the parent
-/// of that parent, and so on.
+/// To find out whether an ancestor of an object is being erased, a worker before cluster version 6
+/// loads at most this many ancestors. The ancestors are the parent to which the object refers
+/// through an index, the parent of that parent, and so on.
 const ANCESTORS_MAX: usize = 100;
 
 /// The ready-made class of jobs, and its index of the objects that have started them.
@@ -83,7 +83,7 @@ pub(crate) fn ancestry(py: Python<'_>, objects: &Objects, object: &Object) -> Py
     let mut loaded = 0;
     while !ancestors.iter().any(|key| is_being_erased(objects, key)) {
         let Some(nearest) = ancestors.get_index(loaded) else { return Ok(Ancestry::NotErased) };
-        if loaded == ANCESTORS_MAX {
+        if loaded == ANCESTORS_MAX && !objects.rules().erases_at_any_depth {
             return Ok(Ancestry::Unknown);
         }
         let further = cascading_parents(py, objects, &objects.find(py, nearest))?;

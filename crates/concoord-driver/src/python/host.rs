@@ -399,6 +399,7 @@ pub(crate) struct Rules {
     pub(crate) sends_common_values: bool,
     pub(crate) has_edits: bool,
     pub(crate) obeys_failed_removing_hooks: bool,
+    pub(crate) erases_at_any_depth: bool,
     pub(crate) isolates_timers: bool,
     pub(crate) refuses_mixed_keys: bool,
 }

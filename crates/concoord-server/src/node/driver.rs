@@ -5,6 +5,7 @@
 //! worker. Their tasks end with it.
 
 mod durability;
+mod erasing;
 mod name_lookup;
 mod performing;
 mod restoring;
@@ -26,6 +27,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 
 pub(super) use self::durability::Disk;
+use self::erasing::ERASING_TIMEOUT;
 use self::ticks::Ticks;
 use self::worker_batch::WorkerBatch;
 use crate::access::AuditLog;
@@ -161,6 +163,9 @@ async fn run_incarnations(
         match end {
             End::Stop(reason) => {
                 driver.monitor.close().await;
+                if reason.is_ok() && driver.closes_after_erasure() {
+                    driver.purge_store().await;
+                }
                 return reason.map_err(RunError::Stopped);
             }
             End::Restart(Rejoin { addresses, greeted_by }, reason) => {
@@ -201,6 +206,8 @@ struct Driver {
     audit: Rc<AuditLog>,
     metrics: Rc<Metrics>,
     started: Instant,
+    /// Whether this incarnation has applied an erasure, or has started from a state that had one.
+    has_erased: bool,
     test_clock: TestClock,
     front_end: Option<Rc<FrontEnd>>,
     _network_tasks: Vec<Task>,
@@ -219,6 +226,8 @@ impl Driver {
         let mut ticks = Ticks::new();
         let mut leave_timeout = pin!(tokio::time::sleep(Duration::MAX));
         let mut leaving = false;
+        // Until when a folder that must close goes on with its erasures.
+        let mut erasing_until = None;
         let mut timer_deadline = None;
         // All turns use the same buffers.
         let mut events = Vec::new();
@@ -242,7 +251,11 @@ impl Driver {
                 () = &mut shutdown, if !leaving => {
                     leaving = true;
                     leave_timeout.set(tokio::time::sleep(self.leave_timeout()));
-                    self.inbox.post(Event::Leave);
+                    if self.closes_after_erasure() {
+                        erasing_until = Some(Instant::now() + ERASING_TIMEOUT);
+                    } else {
+                        self.inbox.post(Event::Leave);
+                    }
                 }
                 () = &mut leave_timeout, if leaving => {
                     let reason = if self.replica.borrow().serves_folder() {
@@ -283,6 +296,9 @@ impl Driver {
             }
             if let Some(end) = end {
                 return end;
+            }
+            if erasing_until.take_if(|until| self.has_ended_erasing(*until)).is_some() {
+                self.inbox.post(Event::Leave);
             }
             if may_sleep && let Some(until) = self.replica.borrow().idle_until() {
                 ticks.stop();

@@ -55,7 +55,10 @@ impl Driver {
                 self.store.request(action);
             }
             Action::History(batch) => self.with_history(|history| history.append(&batch)),
-            Action::Erase(erasure) => self.with_history(|history| history.erase(erasure)),
+            Action::Erase(erasure) => {
+                self.has_erased = true;
+                self.with_history(|history| history.erase(erasure));
+            }
             Action::Serving => {
                 // Publish first: a user who sees that calls are served may query the DNS at once.
                 self.publish();

@@ -115,6 +115,7 @@ impl Driver {
             audit: Rc::clone(&endpoint.audit),
             metrics,
             started: Instant::now(),
+            has_erased: false,
             test_clock: TestClock::from_environment(),
             front_end: endpoint.front_end.clone(),
             _network_tasks: network_tasks,

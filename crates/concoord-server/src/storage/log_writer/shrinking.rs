@@ -1,4 +1,5 @@
-//! Makes a growing log small when its replica stops.
+//! Makes a growing log small when its replica stops, and deletes the calls that the store has. Their
+//! arguments may belong to an erased object.
 //!
 //! Each step is one that a running replica also takes, in the same order. So the log is valid after a
 //! crash at any point.
@@ -36,14 +37,16 @@ impl LogWriter {
         }
         let number = self.writer.segment();
         let next = self.folder.segment(number + 1);
-        if fs::metadata(self.folder.segment(number))?.len() > SMALL_SEGMENT_BYTES {
+        let covered = self.covered.max(self.checkpointed);
+        if self.writer.segment_with(covered + 1).is_none()
+            || fs::metadata(self.folder.segment(number))?.len() > SMALL_SEGMENT_BYTES
+        {
             Segment::create(&next, SMALL_SEGMENT_BYTES)?;
             self.current = Some(Segment::open(&next)?);
             self.writer.begin(SMALL_SEGMENT_BYTES);
             // The first batch of a segment repeats the hard state, so the earlier segments can go.
             self.write(&[]).map_err(io::Error::other)?;
         }
-        let covered = self.covered.max(self.checkpointed);
         delete_snapshots_before(&self.folder, covered)?;
         self.writer.cut(covered);
         self.delete_needless_segments()

@@ -48,6 +48,20 @@ fn log_starts_small_grows_with_the_load_and_shrinks_at_the_end() {
 }
 
 #[test]
+fn stop_deletes_a_small_segment_whose_entries_the_checkpoint_has() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut storage, _) = open_growing(folder.path());
+    persist(&mut storage, first());
+    persist(&mut storage, plain(2, vec![entry(1)]));
+    save(&mut storage, snapshot(1));
+    storage.truncator()(1);
+    drop(storage);
+    assert!(!folder.path().join("log-1").exists());
+    let expected = Recovered { snapshot: snapshot(1), records: vec![hard_state(1)] };
+    assert_eq!(open_growing(folder.path()).1, Some(expected));
+}
+
+#[test]
 fn entries_after_the_last_checkpoint_keep_their_large_segment() {
     let folder = used();
     let (mut storage, _) = open_growing(folder.path());

@@ -1,0 +1,35 @@
+//! Completes the erasures of a folder that closes.
+//!
+//! An erasure leaves work to the background: the worker removes descendants and items, and the store
+//! overwrites large records and the tables from before a migration. A closed folder does none of that.
+
+use std::time::{Duration, Instant};
+
+use tokio::task::spawn_blocking;
+
+use super::Driver;
+
+/// How long the worker's background work may delay the close, and then that of the store. A timer
+/// that keeps setting itself looks like such work.
+pub(super) const ERASING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The worker pauses for less than this between two steps of its background work.
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+impl Driver {
+    pub(super) fn closes_after_erasure(&self) -> bool {
+        self.has_erased && self.replica.borrow().serves_folder()
+    }
+
+    /// Whether the last checkpoint may begin.
+    pub(super) fn has_ended_erasing(&self, until: Instant) -> bool {
+        Instant::now() >= until || !self.replica.borrow().has_work_within(PAUSE_MAX)
+    }
+
+    /// Overwrites the deleted records that the store still has. After an error, the next start does.
+    pub(super) async fn purge_store(&self) {
+        let (store, until) = (self.store.shared.store.clone(), Instant::now() + ERASING_TIMEOUT);
+        let purge = move || while Instant::now() < until && store.delete_unused() == Ok(true) {};
+        spawn_blocking(purge).await.expect("purging does not panic");
+    }
+}
