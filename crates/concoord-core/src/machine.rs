@@ -22,6 +22,7 @@ mod containment;
 pub(crate) mod directory;
 mod edits;
 mod encoding;
+mod erased_backups;
 pub(crate) mod event_state;
 mod guards;
 pub(crate) mod hosted_steps;
@@ -62,7 +63,7 @@ use concoord_protocol::interface::{INIT, Interface};
 use concoord_protocol::message::{HostedCall, HostedStep, StepProgress};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::PerQuota;
-use concoord_protocol::retention::Erasure;
+use concoord_protocol::retention::{Erased, Erasure};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{Change, ForkPoint, View};
 use concoord_protocol::worker::Salt;
@@ -516,6 +517,10 @@ impl Machine {
 
     pub(crate) fn take_erasures(&mut self) -> Vec<Erasure> {
         self.recorder.take_erasures()
+    }
+
+    pub(crate) fn take_erased(&mut self) -> Vec<Erased> {
+        self.recorder.take_erased()
     }
 
     /// Returns a step that has run here although the log skips it, once.

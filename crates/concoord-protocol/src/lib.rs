@@ -27,6 +27,7 @@ pub mod operation;
 pub mod package_rule;
 pub mod platform;
 pub mod quota;
+pub mod record_owner;
 pub mod removal;
 pub mod restore;
 pub mod retention;

@@ -40,3 +40,12 @@ pub struct Erasure {
     /// snapshot: the state counts them, but must not keep their names.
     pub names: Option<Vec<ObjectName>>,
 }
+
+/// Objects whose erasure has taken effect. The backups in the data folder must lose them, too.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Erased {
+    /// The cluster's time of the erasure, plus all by which operators have set that time back.
+    pub monotonic_ms: u64,
+    /// The objects, under each name that their classes have had.
+    pub names: Vec<ObjectName>,
+}

@@ -17,6 +17,7 @@
 //!
 //! `docs/internals/disk.md` describes the files and the reasons for their format.
 
+mod backup_eraser;
 mod backup_file;
 pub mod closed_folder;
 mod data_folder;
@@ -54,6 +55,7 @@ use concoord_protocol::view::ReplicaId;
 use concoord_store::Store;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
+pub(crate) use self::backup_eraser::{BackupEraser, Unerasable};
 pub use self::backup_file::{BackupFile, BackupFileError, BackupInput, BackupTables};
 pub use self::data_folder::{Aside, OPEN_FOLDER, create_folder, is_unlocked};
 use self::data_folder::{CRASH_RECORD, DataFolder};

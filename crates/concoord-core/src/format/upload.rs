@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 /// The name of the state machine's own table. The table names of hosted classes contain a dot, so they
 /// can't collide with this name.
-pub(crate) const TABLE: &str = "machine";
+pub const TABLE: &str = "machine";
 
 /// The usual size of a piece. Other calls wait behind a piece in the log, so it is small.
 pub const PIECE_BYTES: usize = 512 << 10;

@@ -163,6 +163,7 @@ fn operate(
         (Operation::Erase, Some(class)) => remove(at, objects, class.name(), &call).inspect(|_| {
             let names = at.erase_history(&call.object);
             at.state.events.erase_built_in(&names);
+            at.recorder.note_erased(at.state, names);
         }),
         (Operation::Block | Operation::Unblock, Some(class)) => {
             blocking::run(at, steps, (operation, class), &arguments)

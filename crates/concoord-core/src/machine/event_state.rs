@@ -176,6 +176,10 @@ impl Events {
         self.rules.age.map(|age| Duration::from_millis(age.keep_ms))
     }
 
+    pub(super) fn erase_hosted(&mut self, names: &[ObjectName]) {
+        self.hosted.erase(names);
+    }
+
     pub(super) fn erase_built_in(&mut self, names: &[ObjectName]) {
         self.built_in.erase(names);
     }

@@ -24,7 +24,7 @@ use concoord_protocol::history::{
 };
 use concoord_protocol::message::{HostedStep, StepProgress};
 use concoord_protocol::operation::Operation;
-use concoord_protocol::retention::Erasure;
+use concoord_protocol::retention::{Erased, Erasure};
 
 use self::record_order::{Entry, Numbered, RecordOrder};
 use super::state::State;
@@ -43,6 +43,7 @@ pub(super) struct Recorder {
     /// Batches that have ended at a gap.
     batches: Vec<Batch>,
     erasures: Vec<Erasure>,
+    erased: Vec<Erased>,
     /// The methods of the calls that are parked at objects of this process.
     parked: BTreeMap<CallId, Box<str>>,
     ended: EndedSessions,
@@ -88,6 +89,15 @@ impl Recorder {
             let until = Position::after_entry(state.history_offset() + index);
             self.erasures.push(Erasure { number: state.erasures, until, names });
         }
+    }
+
+    /// Reports that these objects are gone, also without a history.
+    pub(super) fn note_erased(&mut self, state: &State, names: Vec<ObjectName>) {
+        self.erased.push(Erased { monotonic_ms: state.monotonic_ms(), names });
+    }
+
+    pub(super) fn take_erased(&mut self) -> Vec<Erased> {
+        std::mem::take(&mut self.erased)
     }
 
     pub(super) fn take_erasures(&mut self) -> Vec<Erasure> {

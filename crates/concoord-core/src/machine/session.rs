@@ -462,6 +462,17 @@ impl Sessions {
         }
     }
 
+    /// Deletes all stored replies, as if the clients had acknowledged them.
+    pub(super) fn forget_replies(&mut self) {
+        let with_replies = self.open.iter().filter(|(_, session)| session.reply_bytes > 0);
+        let calls = with_replies.map(|(id, it)| (*id, Vec::from_iter(it.calls.keys().copied())));
+        for (id, mut sequences) in Vec::from_iter(calls) {
+            let acked = sequences.last().map_or(0, |last| last + 1);
+            sequences.retain(|sequence| !self.is_parked(id, *sequence));
+            self.acknowledge(id, acked, &sequences);
+        }
+    }
+
     /// Returns the bytes of the stored replies of a session.
     pub(crate) fn reply_bytes(&self, id: SessionId) -> usize {
         self.open.get(&id).map_or(0, |session| session.reply_bytes)

@@ -16,7 +16,7 @@ use concoord_protocol::message::{
     Answer, HostedCall, Purpose, Request, SnapshotId, SnapshotMetadata, StepProgress, Welcome,
 };
 use concoord_protocol::quota::{ChosenQuotas, PerQuota};
-use concoord_protocol::retention::Erasure;
+use concoord_protocol::retention::{Erased, Erasure};
 use concoord_protocol::unit::{Attempt, Culprit, Restrictions, SkippedUnit};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, Member, Process, ReplicaId, View};
@@ -313,6 +313,8 @@ pub enum Action {
     History(Batch),
     /// Erase records of the history, also those that are still to come.
     Erase(Erasure),
+    /// Take these objects out of the backups in the data folder. After a restart, some come again.
+    Erased(Erased),
     /// The view has changed.
     View(View),
     /// This replica has started a new cluster.

@@ -18,6 +18,7 @@
 //! | `t` | the list of the types in the records of the class's objects |
 //!
 //! Numbers have eight bytes and are big-endian, so that the keys sort in the order of the numbers.
+//! A new kind of key must also be known to [`RecordOwner`](concoord_protocol::record_owner::RecordOwner).
 
 use bytes::{Buf, Bytes};
 
@@ -33,7 +34,7 @@ pub(crate) const FAILED: &[u8] = b"f";
 pub(crate) const DROPPED: &[u8] = b"g";
 pub(crate) const STAGING: &[u8] = b"r";
 pub(crate) const INDEX_ENTRY: &[u8] = b"i";
-pub(crate) const HEADER: &[u8] = b"h";
+pub(crate) const HEADER: &[u8] = concoord_protocol::record_owner::HEADER_KEY;
 pub(crate) const TYPES: &[u8] = concoord_protocol::message::TYPES_KEY;
 
 /// Timers of both clocks share one index. For a timer of `call_at`, the due time in the index is
@@ -88,4 +89,25 @@ pub(crate) fn name(key: &[u8]) -> &str {
 /// `key`.
 pub(crate) fn after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use concoord_protocol::item_key;
+    use concoord_protocol::record_owner::RecordOwner;
+
+    use super::*;
+
+    #[test]
+    fn an_erasure_finds_the_owner_of_each_kind_of_key() {
+        let head = item_key::head("ada", 7);
+        let mut owned = vec![join(DUE, &[1], "ada"), join(SESSION, &[1, 2], "ada")];
+        owned.extend([OBJECT, LOCKED, LOST_CALL, FAILED].map(|kind| join(kind, &[], "ada")));
+        owned.extend([&[][..], DROPPED, STAGING].map(|kind| [kind, &head[..]].concat()));
+        for key in owned {
+            assert_eq!(RecordOwner::of(&key), RecordOwner::Object(b"ada"), "{key:?}");
+        }
+        assert_eq!(RecordOwner::of(&index_entry("by_town", b"", "ada")), RecordOwner::InValue);
+        assert_eq!([HEADER, TYPES].map(RecordOwner::of), [RecordOwner::Class; 2]);
+    }
 }

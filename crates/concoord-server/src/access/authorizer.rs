@@ -12,11 +12,13 @@ use concoord_protocol::limits::{METHOD_BYTES_MAX, NAME_BYTES_MAX};
 use concoord_protocol::message::{AdminResponse, Answer, EVENTS, Request};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::transaction;
+use concoord_protocol::value::{Exception, Value};
 
 use super::listings::{Filtered, Listings, NEEDED_METHOD, search_of};
 use super::searched_fields::{self, SearchedFields};
 use super::watchers;
 use crate::node::replica_handle::ReplicaHandle;
+use crate::storage::Unerasable;
 
 /// Maximum bytes of the arguments of a search, which has four names.
 const SEARCH_BYTES_MAX: usize = 5 * NAME_BYTES_MAX;
@@ -49,6 +51,8 @@ pub(crate) enum Denial {
     LongName,
     #[error("the name of a method has at most {METHOD_BYTES_MAX} bytes")]
     LongMethod,
+    #[error("nothing was erased: {0}")]
+    Unerasable(#[from] Unerasable),
 }
 
 impl Authorizer {
@@ -148,7 +152,11 @@ impl Authorizer {
             Request::Events(_, poll) => self.check_right(Right::Read, &poll.object, EVENTS),
             Request::Call(call) => {
                 self.check_session(call.session)?;
-                self.check_call(call)
+                self.check_call(call)?;
+                if call.method == Operation::Erase.method() {
+                    self.replica.check_erasure()?;
+                }
+                Ok(())
             }
             Request::Cancel(call) | Request::Deadline(call, _) => self.check_session(call.session),
             Request::KeepAlive(session)
@@ -325,6 +333,11 @@ impl Denial {
             if matches!(self, Self::LongName) { Refusal::NoSuchObject } else { Refusal::Denied };
         match (self, request) {
             (Self::ForeignSession(_), _) => None,
+            (Self::Unerasable(_), Request::Call(call)) => {
+                let error = Value::Exception(Box::new(Exception::builtin("RuntimeError", text)));
+                let outcome = Outcome::Raised(error.encode().expect("it is flat"));
+                Some(Answer::Reply { sequence: call.sequence, outcome })
+            }
             (_, Request::Call(call)) => {
                 let outcome = Outcome::Refused(refusal(text));
                 Some(Answer::Reply { sequence: call.sequence, outcome })

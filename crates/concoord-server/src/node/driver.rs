@@ -49,7 +49,7 @@ use crate::node::process_watch::ProcessWatch;
 use crate::node::run_error::RunError;
 use crate::node::test_clock::TestClock;
 use crate::observe::metrics::Metrics;
-use crate::storage::{StorageEvent, StoreThread, stored_class};
+use crate::storage::{BackupEraser, StorageEvent, StoreThread, stored_class};
 use crate::task::Task;
 
 /// How often the driver yields before a turn at most. It yields only if at least [`NEW_EVENTS_MIN`]
@@ -166,6 +166,9 @@ async fn run_incarnations(
                 if reason.is_ok() && driver.closes_after_erasure() {
                     driver.purge_store().await;
                 }
+                if let (Ok(_), Some(backups)) = (&reason, &driver.backups) {
+                    backups.catch_up().await;
+                }
                 return reason.map_err(RunError::Stopped);
             }
             End::Restart(Rejoin { addresses, greeted_by }, reason) => {
@@ -208,6 +211,9 @@ struct Driver {
     started: Instant,
     /// Whether this incarnation has applied an erasure, or has started from a state that had one.
     has_erased: bool,
+    /// `None` without a data folder.
+    backups: Option<Arc<BackupEraser>>,
+    _erasing: Option<Task>,
     test_clock: TestClock,
     front_end: Option<Rc<FrontEnd>>,
     _network_tasks: Vec<Task>,

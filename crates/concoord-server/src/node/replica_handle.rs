@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use concoord_core::replica::Replica;
@@ -22,17 +23,29 @@ use jiff::Timestamp;
 
 use crate::date::timestamp;
 use crate::node::inbox::Inbox;
+use crate::storage::{BackupEraser, Unerasable};
 
 /// A handle to the replica of one driver. See the methods of [`Replica`] with the same names.
 #[derive(Clone)]
 pub(crate) struct ReplicaHandle {
     replica: Rc<RefCell<Replica>>,
     inbox: Inbox,
+    /// `None` without a data folder.
+    backups: Option<Arc<BackupEraser>>,
 }
 
 impl ReplicaHandle {
-    pub(crate) const fn new(replica: Rc<RefCell<Replica>>, inbox: Inbox) -> Self {
-        Self { replica, inbox }
+    pub(crate) const fn new(
+        replica: Rc<RefCell<Replica>>,
+        inbox: Inbox,
+        backups: Option<Arc<BackupEraser>>,
+    ) -> Self {
+        Self { replica, inbox, backups }
+    }
+
+    /// Fails if a backup in the data folder would keep an erased object.
+    pub(crate) fn check_erasure(&self) -> Result<(), Unerasable> {
+        self.backups.as_deref().map_or(Ok(()), BackupEraser::check)
     }
 
     pub(crate) fn hello(&self, purpose: Purpose) -> PeerHello {

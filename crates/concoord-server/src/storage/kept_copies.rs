@@ -25,6 +25,19 @@ use crate::date::wall_ms;
 
 const KEPT: usize = 3;
 
+const UPGRADES: &str = "backup-";
+const MIGRATIONS: &str = "migration-";
+const DROPS: &str = "dropped-";
+const CONVERSIONS: &str = "converted-";
+const REPETITIONS: &str = "repeated-";
+const RESTORES: &str = "before-restore-";
+
+/// How the names of the copies begin, for each occasion.
+const PREFIXES: [&str; 6] = [UPGRADES, MIGRATIONS, DROPS, CONVERSIONS, REPETITIONS, RESTORES];
+
+/// The name of a copy that is still being written begins or ends with this.
+const UNFINISHED: &str = ".tmp";
+
 /// The copies that a data folder keeps for one occasion.
 #[derive(Clone, Debug)]
 pub struct KeptCopies {
@@ -48,38 +61,38 @@ impl KeptCopies {
     /// The data before any upgrade that has rewritten objects. `folder` is usually [`OPEN_FOLDER`].
     #[must_use]
     pub fn before_upgrades_in(folder: &Path) -> Self {
-        Self { folder: folder.into(), prefix: "backup-" }
+        Self { folder: folder.into(), prefix: UPGRADES }
     }
 
     /// The data before a numbered migration. `folder` is usually [`OPEN_FOLDER`].
     #[must_use]
     pub fn before_migrations_in(folder: &Path) -> Self {
-        Self { folder: folder.into(), prefix: "migration-" }
+        Self { folder: folder.into(), prefix: MIGRATIONS }
     }
 
     /// The data before `concoord upgrade --drop-values`. `folder` is usually [`OPEN_FOLDER`].
     #[must_use]
     pub fn before_drops_in(folder: &Path) -> Self {
-        Self { folder: folder.into(), prefix: "dropped-" }
+        Self { folder: folder.into(), prefix: DROPS }
     }
 
     /// The data before a conversion to another Python or other packages. `folder` is usually
     /// [`OPEN_FOLDER`].
     #[must_use]
     pub fn before_conversions_in(folder: &Path) -> Self {
-        Self { folder: folder.into(), prefix: "converted-" }
+        Self { folder: folder.into(), prefix: CONVERSIONS }
     }
 
     /// The data before `concoord upgrade --repeat-calls`.
     #[must_use]
     pub fn before_repeated_calls(data_folder: &Path) -> Self {
-        Self { folder: data_folder.join(OPEN_FOLDER), prefix: "repeated-" }
+        Self { folder: data_folder.join(OPEN_FOLDER), prefix: REPETITIONS }
     }
 
     /// The data that `concoord restore` has replaced.
     #[must_use]
     pub fn before_restores(data_folder: &Path) -> Self {
-        Self { folder: data_folder.join(OPEN_FOLDER), prefix: "before-restore-" }
+        Self { folder: data_folder.join(OPEN_FOLDER), prefix: RESTORES }
     }
 
     /// Saves a checkpoint as a backup, and returns the path of the backup.
@@ -148,6 +161,29 @@ impl KeptCopies {
     pub(crate) fn list(&self) -> Vec<PathBuf> {
         let numbers = self.numbers().unwrap_or_default();
         numbers.into_iter().rev().map(|number| self.path_of(number)).collect()
+    }
+
+    /// Returns the paths of the copies of all occasions.
+    pub(super) fn list_all(folder: &Path) -> Vec<PathBuf> {
+        PREFIXES.iter().flat_map(|prefix| Self { folder: folder.into(), prefix }.list()).collect()
+    }
+
+    /// Whether the folder has a copy of any occasion, also an unfinished one.
+    pub(super) fn has_any(folder: &Path) -> bool {
+        !Self::names_in(folder).is_empty()
+    }
+
+    /// Deletes the copies that are being written, or whose writing was interrupted.
+    pub(super) fn delete_unfinished(folder: &Path) {
+        let names = Self::names_in(folder).into_iter().filter(|name| name.contains(UNFINISHED));
+        names.for_each(|name| Self::delete(&folder.join(name)));
+    }
+
+    fn names_in(folder: &Path) -> Vec<String> {
+        let files = fs::read_dir(folder).into_iter().flatten().flatten();
+        let names = files.filter_map(|file| file.file_name().into_string().ok());
+        let is_copy = |name: &str| PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        names.filter(|name| is_copy(name) || name.starts_with(UNFINISHED)).collect()
     }
 
     /// Deletes all copies but the last three. Call this only after the change has succeeded: otherwise

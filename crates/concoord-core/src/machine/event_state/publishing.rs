@@ -51,11 +51,13 @@ impl Machine {
             && let Some(names) = self.steps.erased.get(number)
         {
             self.state.events.hosted.erase(names);
+            self.recorder.note_erased(&self.state, names.clone());
             return true;
         }
         if let StepProgress::Erased(_, children) = progress {
             let names = self.state.all_names(children);
             self.state.events.hosted.erase(&names);
+            self.recorder.note_erased(&self.state, names);
             return true;
         }
         has_changed

@@ -59,6 +59,10 @@ impl Driver {
                 self.has_erased = true;
                 self.with_history(|history| history.erase(erasure));
             }
+            Action::Erased(erased) => {
+                self.has_erased = true;
+                self.backups.iter().for_each(|backups| backups.note(&erased));
+            }
             Action::Serving => {
                 // Publish first: a user who sees that calls are served may query the DNS at once.
                 self.publish();

@@ -39,7 +39,9 @@ use crate::node::replica_handle::ReplicaHandle;
 use crate::node::run_error::RunError;
 use crate::node::test_clock::TestClock;
 use crate::observe::metrics::Metrics;
-use crate::storage::{StoreThread, shell_word, stored_class, was_rebuilt, was_replaced};
+use crate::storage::{
+    BackupEraser, StoreThread, shell_word, stored_class, was_rebuilt, was_replaced,
+};
 use crate::task::Task;
 
 impl Driver {
@@ -80,7 +82,9 @@ impl Driver {
         let monitor = open_monitor(disk, &inbox)?;
         let (spec, shared) = (config.object.worker.clone(), store.shared.clone());
         let replica = Rc::new(RefCell::new(replica));
-        let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone());
+        let backups =
+            disk.storage.as_ref().map(|it| BackupEraser::new(it.path(), &config.key_file));
+        let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone(), backups.clone());
         let archiver = start_archiver(config, endpoint, &store)?;
         let metrics =
             Metrics::new(handle.clone(), history.clone(), archiver.as_ref(), monitor.clone())
@@ -116,6 +120,8 @@ impl Driver {
             metrics,
             started: Instant::now(),
             has_erased: false,
+            _erasing: backups.clone().map(|it| Task::spawn(it.run())),
+            backups,
             test_clock: TestClock::from_environment(),
             front_end: endpoint.front_end.clone(),
             _network_tasks: network_tasks,

@@ -1,0 +1,163 @@
+//! Takes erased objects out of the backups that a data folder keeps.
+//!
+//! 1. Before an erasure enters the log, [`BackupEraser::check`] refuses it if a backup can't be
+//!    rewritten.
+//! 2. Once it has taken effect, [`BackupEraser::note`] adds the names to a list on disk. That happens
+//!    before the next checkpoint, so after a crash either the list or the log has them.
+//! 3. A minute later, and when the replica stops, each backup from before the erasure is replaced by
+//!    one without these objects. So many erasures share one pass over the backups.
+//! 4. Then the names leave the list. After a crash, step 3 is repeated, which does no harm.
+
+mod rewriting;
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use concoord_protocol::retention::Erased;
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+
+use super::data_folder::OPEN_FOLDER;
+use super::file_io::{Kind, sync_folder, write_whole};
+use super::kept_copies::KeptCopies;
+use super::storage_error::shell_word;
+
+/// The file with the erasures that the backups still lack, as lines of JSON.
+const LIST: &str = "erased";
+
+const DELAY: Duration = Duration::from_mins(1);
+
+pub(crate) struct BackupEraser {
+    /// The folder that contains the backups.
+    folder: PathBuf,
+    key_file: PathBuf,
+    /// Is locked while the list is read or changed.
+    list: Mutex<()>,
+    /// Is locked during a pass over the backups.
+    pass: Mutex<()>,
+    /// The backups at which the last pass has failed.
+    failures: Mutex<Vec<Unerasable>>,
+    has_news: Notify,
+}
+
+/// A backup from which no object can be erased.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error(
+    "the automatic backup {} would keep erased objects, since {reason}. Correct that, or delete the \
+     backup, or move it out of the folder",
+    shell_word(.backup)
+)]
+pub(crate) struct Unerasable {
+    backup: PathBuf,
+    reason: String,
+}
+
+impl BackupEraser {
+    pub(crate) fn new(data_folder: &Path, key_file: &Path) -> Arc<Self> {
+        Arc::new(Self {
+            folder: data_folder.join(OPEN_FOLDER),
+            key_file: key_file.into(),
+            list: Mutex::default(),
+            pass: Mutex::default(),
+            failures: Mutex::default(),
+            has_news: Notify::new(),
+        })
+    }
+
+    /// Fails if a backup can't be rewritten. It reads only the beginning of each one.
+    pub(crate) fn check(&self) -> Result<(), Unerasable> {
+        if let Some(failure) = lock(&self.failures).iter().find(|it| it.backup.exists()) {
+            return Err(failure.clone());
+        }
+        KeptCopies::list_all(&self.folder).into_iter().try_for_each(|backup| {
+            rewriting::check(&backup).map_err(|reason| Unerasable { backup, reason })
+        })
+    }
+
+    /// Persists that these objects must leave the backups.
+    pub(crate) fn note(&self, erased: &Erased) {
+        if !KeptCopies::has_any(&self.folder) {
+            return;
+        }
+        if let Err(error) = self.append(erased) {
+            tracing::error!("the automatic backups keep an erased object: {error}. Erase it again");
+        }
+        self.has_news.notify_one();
+    }
+
+    fn append(&self, erased: &Erased) -> io::Result<()> {
+        // A crash may have left half a line, which must not spoil this one.
+        let line = format!("\n{}", serde_json::to_string(erased)?);
+        let _locked = lock(&self.list);
+        let path = self.folder.join(LIST);
+        let is_new = !path.exists();
+        let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
+        file.write_all(line.as_bytes())?;
+        file.sync_data()?;
+        if is_new { sync_folder(&self.folder, Kind::Snapshot) } else { Ok(()) }
+    }
+
+    /// Rewrites the backups after each erasure, and at once if an earlier run has left that undone.
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            if self.catch_up().await {
+                self.has_news.notified().await;
+            }
+            tokio::time::sleep(DELAY).await;
+        }
+    }
+
+    /// Applies all listed erasures to the backups. Returns whether that has succeeded.
+    pub(crate) async fn catch_up(self: &Arc<Self>) -> bool {
+        if !self.folder.join(LIST).exists() {
+            return true;
+        }
+        let eraser = Arc::clone(self);
+        let passed = spawn_blocking(move || eraser.pass()).await.expect("a pass does not panic");
+        passed.inspect_err(|error| tracing::error!("an erasure is incomplete: {error}")).is_ok()
+    }
+
+    fn pass(&self) -> io::Result<()> {
+        let _locked = lock(&self.pass);
+        let list = self.folder.join(LIST);
+        // The pass for which this one has waited may have finished the list.
+        if !list.exists() {
+            return Ok(());
+        }
+        let listed = {
+            let _locked = lock(&self.list);
+            fs::read(&list)?
+        };
+        let lines = listed.split(|byte| *byte == b'\n');
+        let erasures: Vec<Erased> =
+            lines.filter_map(|line| serde_json::from_slice(line).ok()).collect();
+
+        // A backup that is being saved may be from before an erasure. Its upgrade now fails.
+        KeptCopies::delete_unfinished(&self.folder);
+        let failures = KeptCopies::list_all(&self.folder).into_iter().filter_map(|backup| {
+            let error = rewriting::rewrite(&backup, &erasures, &self.key_file).err()?;
+            // An upgrade may have deleted the backup meanwhile.
+            backup.exists().then(|| Unerasable { backup, reason: error.to_string() })
+        });
+        let failures = Vec::from_iter(failures);
+        lock(&self.failures).clone_from(&failures);
+        if let Some(failure) = failures.into_iter().next() {
+            return Err(io::Error::other(failure));
+        }
+        sync_folder(&self.folder, Kind::Snapshot)?;
+
+        let _locked = lock(&self.list);
+        match fs::read(&list)?.get(listed.len()..).unwrap_or_default() {
+            [] => fs::remove_file(&list),
+            later => write_whole(&list, Kind::Snapshot, |mut file| file.write_all(later)),
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
