@@ -266,26 +266,12 @@ def test_pruning_takes_deleted_data_out_of_an_idle_archive(tmp_path):
         assert bank.saved("a")["balance"] == 0
 
 
-def test_retention_without_a_unit_warns_and_spares_the_earlier_backups(tmp_path):
-    with Bank(tmp_path / "bank") as bank:
-        bank.open()
-        bank["a"].book(5)
-        earlier = bank.archived()
-        balance = bank.saved("a")["balance"]
-        bank.session.close()
-        bank.stop(0)
-        bank.open("--archive-keep=2")
-        assert "--archive-keep is 2 seconds" in bank.log(0)
-        seen = set()
-
-        def has_pruned():
-            bank["a"].book(1)
-            present = {point["time"] for point in bank.points()}
-            seen.update(present)
-            return seen - present
-
-        bank.until(has_pruned)
-        assert bank.saved("a", "--at", earlier)["balance"] == balance
+@pytest.mark.parametrize("keep", ["90", "3m"])
+def test_retention_that_may_mean_days_or_months_is_refused(tmp_path, keep):
+    command = [*CONCOORD, "replica", f"--archive={tmp_path}", f"--archive-keep={keep}"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 2
+    assert "Write days as in 90d" in done.stderr
 
 
 def test_status_names_a_leader_without_the_option(tmp_path):

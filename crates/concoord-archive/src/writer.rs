@@ -25,9 +25,6 @@ const RECORD_BYTES: usize = 20;
 /// A chain covers at most this fraction of the time to keep. Deleted data stays that much longer.
 const CHAINS: u64 = 7;
 
-/// An operator has a week to correct a time to keep that is probably a mistake.
-const SPARING_MS: u64 = 7 * 86_400_000;
-
 /// A new chain also starts when the current chain reaches this many times the size of its full
 /// point, or of [`SMALL_BYTES`] if that is more. This limits the time that a restore takes.
 const GROWTH_MAX: u64 = 5;
@@ -61,7 +58,6 @@ pub struct Writer {
     files: Box<dyn Files>,
     interrupt: Interrupt,
     keep_ms: u64,
-    spared_until_ms: u64,
     part_bytes: usize,
     /// The changes since the last point of the chain.
     tracker: Tracker,
@@ -95,20 +91,12 @@ impl Writer {
             files,
             interrupt,
             keep_ms,
-            spared_until_ms: 0,
             part_bytes: PART_BYTES,
             tracker: Tracker::default(),
             chain: None,
             leftovers: Vec::new(),
             new_term: None,
         }
-    }
-
-    /// Makes it keep each chain that has begun before this time, for another week.
-    #[must_use]
-    pub const fn sparing_until(mut self, time_ms: u64) -> Self {
-        self.spared_until_ms = time_ms;
-        self
     }
 
     /// Sets the size of parts, so that tests get several with little data.
@@ -331,10 +319,7 @@ impl Writer {
         let Some(own) = &self.chain else { return Ok(true) };
         let listing = Listing::read(&*self.files, &own.owner.0.to_string())?;
         let expired = listing.expired(now_ms, self.keep_ms);
-        let is_sparing = now_ms < self.spared_until_ms + SPARING_MS;
-        let is_spared = |chain: &Chain| is_sparing && chain.start_ms < self.spared_until_ms;
-        let unspared = expired.into_iter().filter(|chain| !is_spared(chain));
-        for chain in unspared.filter(|chain| chain.folder != own.folder) {
+        for chain in expired.into_iter().filter(|chain| chain.folder != own.folder) {
             // In this order, each point that is left is complete.
             let points = chain.points.values().rev().map(|point| point.file(&chain.folder));
             for name in

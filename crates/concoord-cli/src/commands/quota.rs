@@ -11,7 +11,7 @@ use concoord_protocol::quota::{ChosenQuotas, Quota, QuotaStatus, Refusing, Size}
 use crate::exit::{EXIT_CODES, Exit, Failure};
 use crate::options::cluster::{ClusterOptions, with_address};
 use crate::options::parse::{quota, seconds};
-use crate::options::units::{Retention, warn_if_tiny};
+use crate::options::units::{retention_or_zero, warn_if_tiny};
 use crate::output::{grouped, say_result, table};
 use crate::replica_connection::ReplicaConnection;
 use crate::text::archive_status::retention;
@@ -33,8 +33,8 @@ pub(crate) struct Options {
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     events: Option<u64>,
     /// Set the age at which events are dropped, such as 30d; 0 drops them only for space
-    #[arg(long, value_parser = Retention::parse_or_zero, value_name = "DURATION")]
-    events_keep: Option<Retention>,
+    #[arg(long, value_parser = retention_or_zero, value_name = "DURATION")]
+    events_keep: Option<Duration>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -56,7 +56,6 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         let mut arguments = chosen.to_arguments();
         arguments.keyword.extend(options.events.map(|bytes| (LIMIT_KEYWORD.into(), bytes.into())));
         if let Some(keep) = options.events_keep {
-            let keep = keep.checked("--events-keep");
             arguments.keyword.push((
                 KEEP_KEYWORD.into(),
                 i64::try_from(keep.as_millis()).unwrap_or(i64::MAX).into(),

@@ -54,7 +54,7 @@ use crate::options::dns::DnsOptions;
 use crate::options::etcd::EtcdOptions;
 use crate::options::listen_address::host_and_port;
 use crate::options::parse::{cache_limit, history_limit, package_rule, quota, seconds, size};
-use crate::options::units::{Retention, warn_if_tiny};
+use crate::options::units::{retention, warn_if_tiny};
 use crate::output::{note, say};
 use crate::python;
 use crate::replica_connection::ReplicaConnection;
@@ -148,8 +148,8 @@ pub(crate) struct Options {
     #[arg(long, value_parser = history_limit, value_name = "SIZE")]
     history: Option<u64>,
     /// Delete records of the history at this age [default: only for space]
-    #[arg(long, value_parser = Retention::parse, value_name = "DURATION")]
-    history_keep: Option<Retention>,
+    #[arg(long, value_parser = retention, value_name = "DURATION")]
+    history_keep: Option<Duration>,
     #[command(flatten)]
     archive: ArchiveOptions,
     /// The space on the disk that new data may not take [default: 256MiB, or less on a small disk]
@@ -655,7 +655,7 @@ fn configure(
     config.compare_interval = options.compare_every.unwrap_or(config.compare_interval);
     config.audit_log.clone_from(&options.audit_log);
     config.history_bytes = options.history;
-    config.history_keep = options.history_keep.map(|keep| keep.checked("--history-keep"));
+    config.history_keep = options.history_keep;
     config.disk_margin = options.disk_margin;
     warn_if_tiny("--disk-margin", options.disk_margin, "the disk can fill up");
     config.backlog_limit = options.backlog_limit;

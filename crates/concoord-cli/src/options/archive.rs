@@ -8,14 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use concoord_archive::{Listing, Location};
-use concoord_server::date::wall_ms;
 use concoord_server::node::config::{ArchiveSpec, ReplicaConfig};
 use concoord_server::storage::stored_class;
 use percent_encoding::percent_decode;
 
 use crate::exit::{Exit, Failure};
 use crate::options::parse::seconds;
-use crate::options::units::Retention;
+use crate::options::units::retention;
 use crate::output::note;
 
 const INTERVAL: Duration = Duration::from_mins(1);
@@ -31,8 +30,8 @@ pub(crate) struct ArchiveOptions {
     #[arg(long, value_parser = seconds, value_name = "DURATION", requires = "archive")]
     archive_interval: Option<Duration>,
     /// How long the archive keeps each point [default: 7d]
-    #[arg(long, value_parser = Retention::parse, value_name = "DURATION", requires = "archive")]
-    archive_keep: Option<Retention>,
+    #[arg(long, value_parser = retention, value_name = "DURATION", requires = "archive")]
+    archive_keep: Option<Duration>,
 }
 
 impl ArchiveOptions {
@@ -43,12 +42,7 @@ impl ArchiveOptions {
             return Ok(None);
         };
         let interval = self.archive_interval.unwrap_or(INTERVAL);
-        let keep = self.archive_keep.map_or(KEEP, |keep| keep.checked("--archive-keep"));
-        let mut spared_until_ms = 0;
-        if self.archive_keep.is_some_and(|keep| keep.is_doubtful) {
-            note("So that you can correct it, the existing backups are kept for a week.");
-            spared_until_ms = wall_ms();
-        }
+        let keep = self.archive_keep.unwrap_or(KEEP);
         if interval > INTERVAL_MAX || keep < interval {
             let text = "--archive-interval is at most 1d, and at most --archive-keep. A number without a unit is seconds";
             return Err(Failure::usage(text));
@@ -75,7 +69,7 @@ impl ArchiveOptions {
         {
             note(format!("The archive is the folder {}.", absolute(folder)?.display()));
         }
-        Ok(Some(ArchiveSpec { location, interval, keep, spared_until_ms, has_cluster }))
+        Ok(Some(ArchiveSpec { location, interval, keep, has_cluster }))
     }
 }
 

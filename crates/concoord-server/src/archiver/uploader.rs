@@ -230,8 +230,7 @@ impl Thread {
             interrupt: Arc::clone(&self.interrupt),
             report: Box::new(move |error| problem.set(error.map(ToString::to_string))),
         };
-        let writer = Writer::new(Box::new(patient), Arc::clone(&self.interrupt), self.spec.keep)
-            .sparing_until(self.spec.spared_until_ms);
+        let writer = Writer::new(Box::new(patient), Arc::clone(&self.interrupt), self.spec.keep);
         Ok(self.opened.insert(Opened { files, writer }))
     }
 

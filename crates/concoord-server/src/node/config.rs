@@ -171,8 +171,6 @@ pub struct ArchiveSpec {
     pub interval: Duration,
     /// How long each point is kept.
     pub keep: Duration,
-    /// A chain of points that has begun before this time is kept for another week.
-    pub spared_until_ms: u64,
     /// Whether this replica was empty at its start, and the archive was not. As a founder, it only joins.
     pub has_cluster: bool,
 }
