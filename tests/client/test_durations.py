@@ -151,14 +151,12 @@ def test_timeouts_of_proxies_and_limits_are_converted(running):
     limiter.close()
 
 
-def test_timeout_in_place_of_blocking_causes_a_warning(session):
+def test_timeout_in_place_of_blocking_is_refused(session):
     lock, queue = proxy.Lock(session=session), proxy.Queue(session=session)
-    with pytest.warns(UserWarning, match=r"write acquire\(timeout="):
-        assert lock.acquire("1s")
-    lock.release()
-    queue.put("item")
-    with pytest.warns(UserWarning, match="^block must be a bool"):
-        assert queue.get(block="1s") == "item"
+    with pytest.raises(TypeError, match=r"write acquire\(timeout="):
+        lock.acquire("1s")
+    with pytest.raises(TypeError, match=r"^block must be a bool"):
+        queue.get(block="1s")
 
 
 def test_port_in_place_of_the_timeout_causes_a_warning():

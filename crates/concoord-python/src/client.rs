@@ -41,7 +41,7 @@ use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict, PyInt, PyString, PyTuple, PyType};
 
-use self::durations::{in_seconds, warn_of_misplaced_timeout};
+use self::durations::{in_seconds, refuse_misplaced_timeout};
 use self::exceptions::to_exception;
 use self::gather::Gather;
 use self::sent_calls::SentCalls;
@@ -602,7 +602,7 @@ impl Client {
     ) -> PyResult<Bytes> {
         check_client_is_allowed(method.py())?;
         let declaration = self.declaration();
-        warn_of_misplaced_timeout(declaration, method.to_str()?, args, kwargs)?;
+        refuse_misplaced_timeout(declaration, method.to_str()?, args, kwargs)?;
         if let Some(declaration) = declaration
             && folders::creates_ephemeral(declaration, method.to_str()?, args, kwargs)?
         {

@@ -4,10 +4,8 @@
 //! `_base/duration.py` parses a duration that is a text or a `timedelta`. If all durations of a
 //! call are numbers already, no Python code runs here.
 
-use std::ffi::CString;
-
 use concoord_protocol::builtin::Declaration;
-use pyo3::exceptions::PyUserWarning;
+use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyEllipsis, PyFloat, PyInt, PyString, PyTuple};
 
@@ -41,9 +39,9 @@ pub(crate) fn in_seconds<'py>(
     Ok((args, kwargs))
 }
 
-/// Warns if a text is passed for the parameter `blocking` or `block`, which comes just before
-/// `timeout`. The text counts as true and sets no timeout, so `acquire("1s")` may wait for ever.
-pub(crate) fn warn_of_misplaced_timeout(
+/// Fails if a text is passed for the parameter `blocking` or `block`, which comes just before
+/// `timeout`. The text would count as true and set no timeout, so `acquire("1s")` could wait for ever.
+pub(crate) fn refuse_misplaced_timeout(
     class: Option<&Declaration>,
     method: &str,
     args: &Bound<'_, PyTuple>,
@@ -66,8 +64,7 @@ pub(crate) fn warn_of_misplaced_timeout(
     if given.is_some_and(|it| it.is_instance_of::<PyString>()) {
         let text =
             format!("{name} must be a bool. To limit the wait, write {method}(timeout='1s')");
-        let py = args.py();
-        PyErr::warn(py, &py.get_type::<PyUserWarning>(), &CString::new(text)?, 1)?;
+        return Err(PyTypeError::new_err(text));
     }
     Ok(())
 }
