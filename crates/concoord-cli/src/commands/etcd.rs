@@ -77,10 +77,10 @@ pub(crate) fn run(Command::Import(options): &Command) -> Result<(), Failure> {
         note(format!("Left out {} whose lease had ended.", counted(expired_keys, "key")));
     }
     if source_revision > copied_revision {
-        note(format!(
-            "Warning: etcd has changed meanwhile, up to revision {source_revision}, and the copy \
+        return Err(Failure::failed(format!(
+            "etcd has changed meanwhile, up to revision {source_revision}, and the copy \
              lacks these changes. Stop its writers, and import again with --replace."
-        ));
+        )));
     }
     Ok(())
 }
