@@ -440,11 +440,29 @@ impl<T: Serialize + DeserializeOwned> Restore for T {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        *self = postcard::from_bytes(snapshot).map_err(RestoreError::InvalidObject)?;
+        let (restored, rest) =
+            postcard::take_from_bytes(snapshot).map_err(RestoreError::InvalidObject)?;
+        // The type has lost a field, so the others may have got wrong values.
+        if !rest.is_empty() {
+            return Err(RestoreError::InvalidObject(postcard::Error::DeserializeBadEncoding));
+        }
+        *self = restored;
         Ok(())
     }
 
     fn show(&self, place: Place<'_>) -> Option<Node> {
         serde_nodes::node(self, place)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn state_that_has_lost_a_field_is_refused() {
+        let stored = (1_u8, 2_u8, 3_u8).snapshot();
+        (0_u8, 0_u8).restore(&stored).unwrap_err();
+        (0_u8, 0_u8, 0_u8).restore(&stored).unwrap();
     }
 }
