@@ -74,14 +74,14 @@ Wide.__module__ = __name__
     ],
     ids=["lost a field", "gained five", "inner class"],
 )
-def test_map_warns_if_a_change_of_its_class_may_hide_a_key(shared, stored, present):
+def test_map_raises_if_a_change_of_its_class_may_hide_a_key(shared, stored, present):
     with Map(shared.bootstrap) as seats:
         seats.update({"oldest": 0, Seat(9): 0, stored: "first", Wide(9): 0})
-        with pytest.warns(ConcoordWarning, match="stored before the class"):
-            assert seats.get(present) is None
-        with pytest.warns(ConcoordWarning, match="stored before the class"):
-            assert seats.put(key=present, value="second") is None
-        assert seats[present] == "second"
+        with pytest.raises(TypeError, match="stored before the class"):
+            seats.get(present)
+        with pytest.raises(TypeError, match="stored before the class"):
+            seats.put(key=present, value="second")
+        assert len(seats) == 4
         seats.pop(stored)
         assert seats.get(Seat(5)) is seats.get(Wide(5)) is None
 
@@ -93,12 +93,18 @@ class Chair:
     wing: str = dataclasses.field(default_factory=lambda: "west")
 
 
-def test_map_warns_of_a_renamed_class_and_of_a_new_field_with_a_factory(shared):
-    for stored in Seat(1), older(Chair, row=1, floor=0):
-        with Map(shared.bootstrap, name=type(stored).__name__) as seats:
-            seats.put(stored, "first")
-            with pytest.warns(ConcoordWarning, match="store them again"):
-                assert seats.get(Chair(1)) is None
+def test_map_warns_of_a_renamed_class(shared):
+    with Map(shared.bootstrap, name="renamed") as seats:
+        seats.put(Seat(1), "first")
+        with pytest.warns(ConcoordWarning, match="store them again"):
+            assert seats.get(Chair(1)) is None
+
+
+def test_map_raises_for_a_new_field_with_a_factory(shared):
+    with Map(shared.bootstrap, name="factory") as seats:
+        seats.put(older(Chair, row=1, floor=0), "first")
+        with pytest.raises(TypeError, match="store them again"):
+            seats.get(Chair(1))
 
 
 def test_named_tuple_does_not_find_a_shorter_plain_one(shared):

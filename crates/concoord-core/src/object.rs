@@ -247,6 +247,13 @@ pub enum Warning {
     RemovedPermits,
 }
 
+impl Warning {
+    /// Whether the call raises in place of giving this warning.
+    pub(crate) fn is_error(&self, version: Version) -> bool {
+        matches!(self, Self::ChangedKeyClass(_)) && version >= Version::V6
+    }
+}
+
 /// An object of which each replica has a copy.
 ///
 /// All replicas execute the same steps in the order of the log. The result and the effects of a

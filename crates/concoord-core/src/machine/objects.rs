@@ -275,6 +275,9 @@ impl Objects {
         });
         // Only its own tokens concern the object.
         let guard = call.guard.as_deref().filter(|it| at.state.find(&it.object) == Some(object));
+        if let Err(error) = self.check_key_class(at.state, Some(object), call) {
+            return (Ran::Ended(raised(error)), Vec::new());
+        }
         let version = at.state.view.version;
         let plain = without_zones(&self.classes, class, call, version);
         let arguments = EncodedArguments::split(plain.as_ref().unwrap_or(&call.arguments));
@@ -396,12 +399,29 @@ impl Objects {
             object.query(&BoundCall::encoded(interface, &call.method, &arguments, limit, version)?)
         };
         let id = state.directory.find(class, &call.object.name);
+        if let Err(error) = self.check_key_class(state, id, call) {
+            return raised(error);
+        }
         let mut outcome = outcome_of(match self.get(id) {
             Some(object) => read(object),
             None => read(&*self.fresh(class).expect("a replica that lacks a class stops")),
         });
         outcome.add_warnings(&self.warnings(state, class, id, call));
         outcome
+    }
+
+    /// Fails if a change of the class of a key may hide a stored key from this call.
+    fn check_key_class(
+        &self,
+        state: &State,
+        object: Option<ObjectId>,
+        call: &Call,
+    ) -> Result<(), Exception> {
+        let warning = self.get(object).and_then(|object| object.warning(call, &|_| false));
+        match warning.filter(|it| it.is_error(state.view.version)) {
+            Some(warning) => Err(Exception::builtin("TypeError", warning.to_string())),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn warnings(
@@ -419,6 +439,7 @@ impl Objects {
         }
         let is_open = |session| state.sessions.contains(session);
         let warning = self.get(object).and_then(|object| object.warning(call, &is_open));
+        let warning = warning.filter(|it| !it.is_error(state.view.version));
         warning.iter().map(ToString::to_string).collect()
     }
 }
