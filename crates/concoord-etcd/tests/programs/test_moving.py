@@ -69,6 +69,16 @@ def test_import_fails_if_a_lease_has_ended_since_its_renewal(processes, etcd, cl
     assert "the lease 1 has expired" in processes.log("import")
 
 
+def test_import_fails_if_etcd_has_changed_meanwhile(processes, etcd, cluster, connect):
+    command, _ = start_stalled_import(processes, etcd, cluster, connect, ttl=1000)
+    command.send_signal(signal.SIGSTOP)
+    etcd.process.send_signal(signal.SIGCONT)
+    connect(etcd.address).ok("Put", key=b"late")
+    command.send_signal(signal.SIGCONT)
+    assert command.wait() == 1
+    assert "the copy lacks these changes" in processes.log("import")
+
+
 def test_leases_outlast_a_slow_import(processes, etcd, cluster, connect):
     command, target = start_stalled_import(processes, etcd, cluster, connect, ttl=6)
     target.ok("LeaseGrant", ID=2, TTL=7)
