@@ -58,6 +58,8 @@ pub enum RestoreError {
     InvalidObject(PostcardError),
     #[error("the state can't be read: The original data was not well encoded")]
     InvalidItems,
+    #[error("the state has more fields than its type: bring the removed field back")]
+    LostField,
     #[error("the snapshot of a witness can't be read: {}", why_undecodable(.0))]
     InvalidView(PostcardError),
     #[error("{0}. `concoord rebuild` sets the data folder aside")]

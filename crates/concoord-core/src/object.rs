@@ -449,9 +449,8 @@ impl<T: Serialize + DeserializeOwned> Restore for T {
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         let (restored, rest) =
             postcard::take_from_bytes(snapshot).map_err(RestoreError::InvalidObject)?;
-        // The type has lost a field, so the others may have got wrong values.
         if !rest.is_empty() {
-            return Err(RestoreError::InvalidObject(postcard::Error::DeserializeBadEncoding));
+            return Err(RestoreError::LostField);
         }
         *self = restored;
         Ok(())
