@@ -6,7 +6,8 @@ import dataclasses
 import datetime
 import enum
 import zoneinfo
-from typing import Annotated, NamedTuple, TypedDict
+from collections.abc import Hashable, Sequence  # noqa: TC003 - the worker evaluates annotations
+from typing import Annotated, Literal, NamedTuple, Protocol, TypedDict
 
 import attrs
 import pydantic
@@ -42,6 +43,15 @@ class Place(NamedTuple):
 
 class Mood(enum.Enum):
     GLAD = 1
+
+
+@dataclasses.dataclass
+class Entry:
+    mood: Mood
+
+
+class Named(Protocol):
+    name: str
 
 
 class Bundle(TypedDict):
@@ -123,6 +133,20 @@ class Post:
         **others: Author | Draft,
     ):
         return repr([*authors, *filter(None, [images, pair, bundle]), *others.values()])
+
+    @concoord.readonly
+    def is_glad(
+        self,
+        mood: Mood | None = None,
+        moods: list[Mood] | dict[Mood, int] | None = None,
+        glad: Literal[Mood.GLAD] | None = None,
+        anything=None,
+    ):
+        return mood == Mood.GLAD
+
+    @concoord.readonly
+    def describe(self, level: int, point: Sequence[int], named: Named, keys: list[Hashable]):
+        return level == 2, point[0], named.name
 
     def set(self, key, group=None):
         self.key = key

@@ -46,6 +46,9 @@ class Desk:
         self.kept.append(value)
         self.items[len(self.items)] = value
 
+    def has(self, author: values.Author):
+        return any(author in it for it in self.kept)
+
     def all(self):
         return self.kept
 
@@ -162,3 +165,14 @@ def test_rename_alone_revives_stand_ins(desks, client_with):
         desk.keep(client_with("new_values").samples()[:1])
     desks.ask("upgrade", "--rename", "new_values.Draft=old_values.Draft")
     assert desk.modules() == ["old_values"]
+
+
+def test_rename_lets_an_annotated_parameter_take_a_stored_stand_in(desks, client_with):
+    desk = desks.desk()
+    author = client_with("new_values").Author("ann")
+    with pytest.warns(concoord.exception.ConcoordWarning):
+        desk.keep([author])
+    with pytest.raises(TypeError, match=r"a stand-in for new_values\.Author"):
+        desk.has(author)
+    desks.ask("upgrade", "--rename", "new_values.Author=old_values.Author")
+    assert desk.has(author)

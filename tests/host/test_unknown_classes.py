@@ -1,7 +1,9 @@
 """Arguments whose classes the worker lacks, and models whose validators change their values."""
 
+import collections
 import dataclasses
 import enum
+import sys
 import warnings
 from typing import NamedTuple
 
@@ -75,6 +77,14 @@ class Feeling(enum.Enum):
     GLAD = 1
 
 
+class Level(enum.IntEnum):
+    HIGH = 2
+
+
+class Point(NamedTuple):
+    x: int
+
+
 @pytest.fixture(scope="module")
 def cluster():
     with Cluster(1, Post) as cluster:
@@ -121,13 +131,6 @@ def test_class_with_the_same_name_in_another_module_gives_no_warning(post):
     assert post.show(Author("ann")) == repr([blog.Author("ann")])
 
 
-def test_conversion_that_is_not_used_gives_no_warning_of_a_lost_class(post):
-    # The tag fits its annotation, but the title is invalid. So the whole value stays as it is.
-    with pytest.warns(ConcoordWarning) as warned:
-        post.save(Outline(7, [NewTag(name="a")]))
-    assert all("gets a stand-in" in str(it.message) for it in warned)
-
-
 def test_annotations_lead_through_containers_and_unions(post):
     ann = blog.Author("ann")
     shown = post.show(
@@ -145,29 +148,91 @@ def test_annotations_lead_through_containers_and_unions(post):
         post.show(ann, other=NewDraft(title="t"))
 
 
-def test_argument_that_may_be_a_stored_key_stays_a_stand_in(post):
-    with pytest.warns(ConcoordWarning, match="stand-in"):
-        shown = post.show(FrozenWriter("ann"), pair=(blog.Place(1), Feeling.GLAD))
-    assert "FrozenWriter" in shown
-    assert "Feeling" in shown
+def in_place_of(wanted, sent):
+    """Expect the refusal of an instance of `sent`, which can't become an instance of `wanted`."""
+    text = f"a stand-in for {__name__}.{sent.__name__} in place of an instance of {wanted}:"
+    return pytest.raises(TypeError, match=text)
 
 
 @pytest.mark.parametrize(
-    ("method", "value", "name"),
+    "value",
     [
-        ("save", CheckedDraft(title="t", captcha="x"), "CheckedDraft"),
-        ("save", Sketch(title="t", tags=[LongTag(name="too long")]), "LongTag"),
-        ("save", Writer("ann"), "Writer"),
-        ("keep", [{"a": NewDraft(title="t")}], "NewDraft"),
+        CheckedDraft(title="t", captcha="x"),
+        Sketch(title="t", tags=[LongTag(name="too long")]),
+        # The tag would only lose its class, but the title is invalid.
+        Outline(7, [NewTag(name="a")]),
+        Writer("ann"),
     ],
 )
-def test_argument_that_fits_no_annotation_stays_whole_and_warns(post, method, value, name):
-    with pytest.warns(ConcoordWarning) as warned:
-        getattr(post, method)(value)
-    texts = [str(it.message) for it in warned]
-    assert any(f"of Post.{method} gets a stand-in for {__name__}.{name}" in it for it in texts)
+def test_argument_that_does_not_fit_its_annotated_class_is_refused(post, value):
+    post.keep("before")
+    with in_place_of("Draft", type(value)):
+        post.save(value)
+    assert post.kept() == "before"
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        {"mood": Feeling.GLAD},
+        {"moods": [blog.Mood.GLAD, Feeling.GLAD]},
+        {"moods": (Feeling.GLAD,)},
+        {"moods": collections.deque([Feeling.GLAD])},
+        {"moods": {Feeling.GLAD: 1}},
+        {"glad": Feeling.GLAD},
+        {"anything": [blog.Entry(Feeling.GLAD)]},
+    ],
+)
+def test_member_of_another_enum_is_refused(post, arguments):
+    with in_place_of("Mood", Feeling):
+        post.is_glad(**arguments)
+
+
+def test_frozen_instance_of_another_class_is_refused(post):
+    ann = FrozenWriter("ann")
+    for arguments in {"images": {ann: []}}, {"bundle": {"author": ann}}:
+        with in_place_of("Author", FrozenWriter):
+            post.show(**arguments)
+    with in_place_of("Author or Draft", FrozenWriter):
+        post.show(other=ann)
+    with in_place_of("Mood", Feeling):
+        post.show(pair=(blog.Place(1), Feeling.GLAD))
+
+
+def test_stand_in_is_accepted_where_it_satisfies_the_annotation(post):
+    with pytest.warns(ConcoordWarning, match="stand-in"):
+        described = post.describe(Level.HIGH, Point(1), Writer("ann"), [Feeling.GLAD])
+    assert described == (True, 1, "ann")
+
+
+def test_program_without_the_class_can_send_back_its_stand_in(cluster, monkeypatch):
+    encoded = concoord.encode([blog.Mood.GLAD, blog.Author("ann")])
+    with monkeypatch.context() as patched:
+        patched.delitem(sys.modules, "blog")
+        mood, author = concoord.decode(encoded)
+    assert type(mood) is type(author) is standin.Record
+    with concoord.connect(cluster.address) as post:
+        assert post.is_glad(mood)
+        assert post.show(author) == repr([blog.Author("ann")])
+
+
+def test_argument_without_annotation_stays_whole_and_warns(post):
+    value = [{"a": NewDraft(title="t")}]
+    with pytest.warns(ConcoordWarning, match=r"Post.keep gets a stand-in .*NewDraft") as warned:
+        post.keep(value)
     assert {it.filename for it in warned} == {__file__}
     assert post.kept() == value
+
+
+@pytest.mark.heavy
+def test_version_5_only_warns_of_a_stand_in_and_of_an_invalid_length(capfd):
+    with WorkerProcess("blog.Post", version=5) as worker:
+        assert worker.call("is_glad", Feeling.GLAD) is False
+        worker.call("keep", Pin(digits="1234"))
+        assert worker.call("shown") == "Pin(digits='hash(1234)')"
+    warned = capfd.readouterr().err
+    assert "gets a stand-in" in warned
+    assert "a field of Pin breaks its length" in warned
 
 
 @pytest.mark.heavy
@@ -199,10 +264,13 @@ def test_validator_of_a_field_may_change_its_length(post):
         post.keep(login.model_copy(update={"name": "no validator"}))
 
 
-def test_validator_of_a_model_may_do_so_with_a_warning(post):
-    with pytest.warns(ConcoordWarning, match="a field of Pin breaks its length"):
-        post.keep(Pin(digits="1234"))
-    assert post.kept().digits == "hash(1234)"
+def test_validator_of_a_model_does_not_excuse_an_invalid_length(post):
+    post.keep("before")
+    for pin in Pin(digits="1234"), Pin.model_construct(digits="12345"):
+        with pytest.raises(pydantic.ValidationError, match="string_too_long") as raised:
+            post.keep(pin)
+        assert 'revalidate_instances="never"' in raised.value.__notes__[0]
+    assert post.kept() == "before"
 
 
 @pytest.mark.heavy

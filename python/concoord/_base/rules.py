@@ -166,6 +166,12 @@ class Rules:
     """A call that is woken with `True` returns `True`."""
     refuses_lost_classes: bool = _since(6)
     """An argument does not become an annotated class with another name, but raises `TypeError`."""
+    refuses_unfit_stand_ins: bool = _since(6)
+    """An argument raises `TypeError` if a stand-in would take the place of an annotated class."""
+    checks_validated_models: bool = _since(6)
+    """The lengths and patterns of a model count even if the whole model has a validator."""
+    refuses_lost_sentinels: bool = _since(6)
+    """An upgrade is refused if the new code has no name for a stored sentinel."""
     keeps_zones: bool = _since(6)
     """A `ZoneInfo` is kept in each encoded value, or the value is refused."""
     keeps_unknown_fields: bool = _since(6)

@@ -4,6 +4,7 @@ If a client sends an instance of a class that the worker has not imported, the w
 a *stand-in*: a `Record` or a `Row`, which has the fields but no methods. If the parameter is
 annotated with a class that has those fields and the same name, the method gets an instance of that
 class instead. With another name, the value would lose its class, so the call raises `TypeError`.
+So does a stand-in that can't become its annotated class.
 """
 
 from __future__ import annotations
@@ -16,11 +17,12 @@ import sys
 from inspect import Parameter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._base import rules
 from concoord._base.interface import CREATE, INIT, parameters_of
 from concoord._concoord import decode, encode
 from concoord._host.runtime.determinism import Apart, unguarded
 from concoord._host.state import pickling
-from concoord._values import caller_warnings, instances
+from concoord._values import caller_warnings, instances, unfit_stand_ins
 from concoord._values.annotated_classes import resolved
 from concoord.standin import Record, Row
 
@@ -47,7 +49,7 @@ class _Place(NamedTuple):
 def fit(hosted: HostedClass, method: str, given: Arguments) -> Arguments:
     """Replace each stand-in in the arguments by an instance of its parameter's annotated class.
 
-    Warn the caller of each stand-in that can't be converted, and of a class name that is lost.
+    Raise `TypeError` if that fails. Warn the caller of a stand-in for which no class is annotated.
     A stand-in has the fields of a value whose class the worker has not imported.
     """
     return _map(hosted, method, given, _fitted)
@@ -59,7 +61,7 @@ def fit_local(
     """Convert arguments for `LocalObjects` as a worker would that has imported only `modules`.
 
     Each argument is encoded and decoded, to see whether a worker would get a stand-in for it. If
-    the stand-in can't be converted, the original argument is kept.
+    the method would get the stand-in, the original argument is kept.
     """
 
     def convert(value: Any, place: _Place) -> Any:
@@ -100,6 +102,8 @@ def _map(
 
 def _fitted(value: Any, place: _Place) -> Any:
     fitted = instances.fit(value, place.annotation, place.title)
+    if rules.current.refuses_unfit_stand_ins:
+        unfit_stand_ins.refuse(fitted, place.annotation, place.title)
     for name in _stand_ins_in(fitted):
         caller_warnings.add(
             f"{place.title} gets a stand-in for {name:.200}, which has the attributes but no "

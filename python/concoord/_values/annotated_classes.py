@@ -73,10 +73,10 @@ class Fitter:
     def fit(self, value: Any, annotation: Any) -> Any:
         """Return a copy of a value with instances in place of stand-ins, or else the value."""
         if type(value) in {Record, Row}:
-            return self._instance(value, _choices(annotation))
+            return self._instance(value, choices_of(annotation))
         if type(value) not in {dict, *_COLLECTIONS}:
             return value
-        choices = [it for it in _choices(annotation) if _may_be(value, it)]
+        choices = [it for it in choices_of(annotation) if _may_be(value, it)]
         if len(choices) != 1:
             return value
         earlier_loss = self._loss
@@ -93,7 +93,7 @@ class Fitter:
 
     def fit_fields(self, cls: type, fields: Values) -> Values:
         """Apply `fit` to the value of each field, with the annotation that `cls` has for it."""
-        annotations = _field_annotations(cls)
+        annotations = field_annotations(cls)
         return {name: self.fit(it, annotations.get(name)) for name, it in fields.items()}
 
     def refuse_loss(self, place: str) -> None:
@@ -187,21 +187,21 @@ def _addresses(container: Any) -> set[int]:
     return {*map(id, container), *map(id, values)}
 
 
-def _choices(annotation: Any) -> list[Any]:
+def choices_of(annotation: Any) -> list[Any]:
     """Return the types that an annotation allows. Unwrap unions, aliases and qualifiers."""
     origin = typing.get_origin(annotation)
     if origin is typing.Union or origin is types.UnionType:
-        return [it for each in typing.get_args(annotation) for it in _choices(each)]
+        return [it for each in typing.get_args(annotation) for it in choices_of(each)]
     if origin is typing.Annotated or getattr(origin, "_name", None) in {"Required", "NotRequired"}:
-        return _choices(typing.get_args(annotation)[0])
+        return choices_of(typing.get_args(annotation)[0])
     if isinstance(annotation, typing.NewType):
-        return _choices(annotation.__supertype__)
+        return choices_of(annotation.__supertype__)
     if isinstance(annotation, typing.TypeVar):
-        return _choices(annotation.__bound__ or Any)
+        return choices_of(annotation.__bound__ or Any)
     if type(annotation).__name__ == "TypeAliasType":
         # The value of the alias may use a name that exists only under `TYPE_CHECKING`.
         with contextlib.suppress(NameError):
-            return _choices(annotation.__value__)
+            return choices_of(annotation.__value__)
     return [annotation]
 
 
@@ -219,7 +219,8 @@ def _with_subclasses(cls: type) -> list[type]:
 
 
 @functools.lru_cache(maxsize=1024)
-def _field_annotations(cls: Any) -> dict[str, Any]:
+def field_annotations(cls: Any) -> dict[str, Any]:
+    """Return the evaluated annotations of a class and of its bases, by name."""
     # Evaluating an annotation may run a user's code, and each replica fills this cache in another
     # call. So `apart` keeps that code from affecting the running call.
     with hooks.apart():

@@ -5,7 +5,7 @@ validator that splits a text gets a list. This module derives another one from t
 
 - Types and constraints stay, and are strict.
 - Validators of the user are left out. They may refuse their own output, or depend on the host.
-- Lengths and patterns describe the input of such a validator, so they are left out with it.
+- Lengths and patterns describe the input of a field's validator, so they are left out with it.
 - One with the mode `wrap` or `plain` replaces the validation of its field, which may be anything.
 - A nested model only needs the right class. It was checked when it was created.
 """
@@ -39,6 +39,7 @@ _CHANGED_LENGTH = (
     "a field of {0} breaks its length or pattern. If a validator of the model does that, "
     'turn the check off: class {0}(BaseModel, revalidate_instances="never")'
 )
+"""The warning that calls of cluster versions 4 and 5 get in place of the error."""
 
 _LENGTHS = "min_length", "max_length", "pattern"
 _CHECK_LENGTHS = frozenset({"min_length_validator", "max_length_validator"})
@@ -77,7 +78,8 @@ def check(cls: type, values: Values) -> None:
     try:
         _checker(cls, lengths).validate(values)
     except sys.modules["pydantic_core"].ValidationError as error:
-        if lengths is _Lengths.ALL or not _may_be_from_model_validator(cls, values):
+        may_warn = lengths is _Lengths.UNVALIDATED and not rules.current.checks_validated_models
+        if not may_warn or not _may_be_from_model_validator(cls, values):
             vars(error)["__notes__"] = [_ADVICE.format(name)]
             raise
         caller_warnings.add(_CHANGED_LENGTH.format(name))
