@@ -346,3 +346,6 @@ def test_sentinel_keeps_its_identity_while_any_of_its_names_stays(site: Site) ->
         assert ledger.fee() is False
         site.upgrade(f"MISSING = object()\n{source}")
         assert ledger.fee() is True
+        renamed = f"MISSING = object()\n{source}".replace("MISSING", "UNSET")
+        assert "add `MISSING = NEW_NAME`" in site.upgrade(renamed, code=8)
+        assert ledger.fee() is True

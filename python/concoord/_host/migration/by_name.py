@@ -10,7 +10,8 @@ such a class, the values would land in other fields. So an upgrade has these ste
 4. `set_defaults` fills the new fields that still have no value. A model first tries its aliases and
    validators.
 5. `check` refuses the upgrade if the state contains a stand-in, the value of a removed field, or
-   an object that lacks a new field. It also refuses a lambda that uses a name which has gone.
+   an object that lacks a new field. It also refuses a sentinel whose name has gone, and a lambda
+   that uses such a name.
 
 Defaults come after the migration, so that it sees which attributes an object has stored. Named
 tuples and objects that are hashed by their fields can't wait, and get them in step 2.
@@ -32,7 +33,7 @@ from concoord._base import rules
 from concoord._host.code.load import load_class
 from concoord._host.migration.checks import MIGRATE, MigrationError
 from concoord._host.runtime.determinism import draws
-from concoord._host.state import functions, pickling
+from concoord._host.state import functions, pickling, sentinels
 from concoord._host.state.model_state import FIELDS_SET, slots_of
 from concoord._values import changed_models, instances, pydantic_models
 from concoord._values.kinds import fields_of, is_generated, is_hashed_by_fields, is_model
@@ -83,6 +84,8 @@ class _Findings:
         self.unordered: set[type] = set()
         """The classes of objects that were loaded through a set without a fixed order."""
         self.has_broken_lambda = False
+        self.lost_sentinels: dict[int, str] = {}
+        """The old name of each sentinel that the new code lacks, by the id of the sentinel."""
 
 
 _findings = _Findings()
@@ -103,7 +106,7 @@ def set_defaults() -> None:
 def check(state: Callable[[], Any]) -> None:
     """Raise `MigrationError` if the value that `state` returns does not fit the new classes."""
     findings = _findings
-    needs_search = findings.stand_ins or findings.has_broken_lambda
+    needs_search = findings.stand_ins or findings.has_broken_lambda or findings.lost_sentinels
     if not findings.changes and not needs_search and not findings.random_defaults:
         return
 
@@ -119,6 +122,8 @@ def check(state: Callable[[], Any]) -> None:
     def check_value(value: Any) -> Any:
         if type(value) in {Record, Row} and value.__concoord_class__ in findings.stand_ins:
             raise MigrationError(findings.stand_ins[value.__concoord_class__])
+        if id(value) in findings.lost_sentinels:
+            raise MigrationError(_lost_sentinel(findings.lost_sentinels[id(value)]))
         if type(value) in findings.changes:
             _check(value, findings.changes[type(value)])
         if findings.has_broken_lambda and (problem := functions.describe_missing_global(value)):
@@ -156,6 +161,14 @@ def load_lambda(module: str, text: str, moved_class: str | None) -> Any:
     if functions.describe_missing_global(function):
         _findings.has_broken_lambda = True
     return function
+
+
+def load_sentinel(cls: type, *names: str) -> object:
+    """Return the sentinel that has any of these names, or a placeholder that must not remain."""
+    value = sentinels.sentinel(cls, *names)
+    if rules.current.refuses_lost_sentinels and not sentinels.is_defined(value):
+        _findings.lost_sentinels[id(value)] = names[0]
+    return value
 
 
 def load_export(
@@ -437,6 +450,15 @@ def _removed(cls: type, name: str) -> str:
         f"stored objects of {cls.__qualname__} have the field '{name}', which the new class lacks: "
         "if it was renamed, move the value in a method with @concoord.migration. Otherwise keep "
         "the field"
+    )
+
+
+def _lost_sentinel(name: str) -> str:
+    module, _, path = name.partition(":")
+    return (
+        f"stored objects contain the sentinel {module}.{path}, which the new code lacks: if it was "
+        f"renamed, add `{path} = NEW_NAME` to the module {module} for this upgrade. Or replace its "
+        f"uses in {MIGRATE}"
     )
 
 

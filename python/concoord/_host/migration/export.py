@@ -17,6 +17,7 @@ from concoord._host.migration.by_name import (
     load_lambda,
     load_member,
     load_object,
+    load_sentinel,
     load_stand_in,
     load_state,
     load_tuple,
@@ -42,6 +43,7 @@ class Export:
     def __init__(self, renamed: dict[type, str], direction: Direction = Direction.FORWARD) -> None:
         """Take the new names of hosted classes."""
         self._renamed, self._is_rollback = renamed, direction is not Direction.FORWARD
+        self._runs_migrations = direction.runs_migrations
         self._reducers: dict[type, Callable[[Any], Any] | None] = {}
         self._definitions = Definitions(self._note_keys)
 
@@ -78,8 +80,9 @@ class Export:
         cls: Any = type(value)
         if names := sentinels.names_of(value):
             # Pass all names of the sentinel. The new code may lack one, as after an unused import
-            # was deleted.
-            return sentinels.sentinel, (cls, *names)
+            # was deleted. Neither a rollback nor a sentinel that the old code lacks is refused.
+            is_checked = self._runs_migrations and sentinels.is_defined(value)
+            return load_sentinel if is_checked else sentinels.sentinel, (cls, *names)
         if cls in {Record, Row} and rules.current.revives_stand_ins:
             return load_stand_in, value.__reduce__()
         if cls not in self._reducers:

@@ -25,6 +25,8 @@ _DEFAULT_METHODS = (
 
 _names: dict[object, list[str]] = {}
 _values: dict[str, object] = {}
+_lacking: set[object] = set()
+"""The sentinels that only stored objects have, and that the code does not define."""
 
 
 def find_in(modules: Iterable[ModuleType]) -> None:
@@ -53,7 +55,13 @@ def sentinel(cls: type, *names: str) -> object:
     if name not in _values:
         sys.stderr.write(f"WARNING: objects contain the sentinel {name}, which the code lacks\n")
         _add(name, object.__new__(cls))
+        _lacking.add(_values[name])
     return _values[name]
+
+
+def is_defined(value: object) -> bool:
+    """Return whether the code defines a sentinel, under any of its names."""
+    return value not in _lacking
 
 
 def _add(name: str, value: object) -> None:
