@@ -1,6 +1,7 @@
 """Hosted classes for corner cases of proxies, such as aliases of internal methods."""
 
 import collections
+import collections.abc
 import dataclasses
 import functools
 import io
@@ -31,6 +32,32 @@ class Row:
     @concoord.readonly
     def __getitem__(self, index):
         return self.items[index]
+
+
+class Letters:
+    """Python loops over this class by index."""
+
+    def __len__(self):
+        return 2
+
+    def __getitem__(self, index):
+        return "ab"[index]
+
+
+class Stack(Letters, collections.abc.Sequence):
+    """A sequence whose loops begin at the last index."""
+
+    def __init__(self):
+        self.times = 1
+
+    def repeat(self, times):
+        self.times = times
+
+    def __iter__(self):
+        return iter(["b" * self.times, "a"])
+
+    def __reversed__(self):
+        return iter("ab")
 
 
 class Defaults(collections.UserDict):

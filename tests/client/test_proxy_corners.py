@@ -12,7 +12,20 @@ import uuid
 
 import numpy as np
 import pytest
-from corners import Basket, Defaults, Desk, Ordered, Row, Sized, Tally, Tray, Vault, Visitor
+from corners import (
+    Basket,
+    Defaults,
+    Desk,
+    Letters,
+    Ordered,
+    Row,
+    Sized,
+    Stack,
+    Tally,
+    Tray,
+    Vault,
+    Visitor,
+)
 from support.frames import Raised, WorkerProcess
 
 import concoord
@@ -22,10 +35,14 @@ from concoord._host.json.results import plain
 from concoord._values import common, own_copies
 from concoord._values.adapter import add_attribute
 from concoord._values.effort import Budget
-from concoord.exception import AccessDeniedError, ConcoordWarning, TransactionError
+from concoord.exception import (
+    AccessDeniedError,
+    ResultTooLargeError,
+    TransactionError,
+)
 from concoord.testing import Cluster, LocalObjects
 
-CLASSES = Visitor, Basket, Defaults, Row, Sized, Tally, Tray, Vault
+CLASSES = Visitor, Basket, Defaults, Letters, Row, Sized, Stack, Tally, Tray, Vault
 
 
 @pytest.fixture(scope="module")
@@ -45,16 +62,36 @@ def name():
     return str(uuid.uuid4())
 
 
-def test_loop_with_a_token_without_attributes_uses_indexes_except_for_a_mapping(address, tmp_path):
+def test_loop_with_a_token_without_attributes_uses_indexes_only_as_python_does(address, tmp_path):
     command = [sys.executable, "-m", "concoord", "key", "client", "web", "--call", "*"]
     path = tmp_path / "token"
     path.touch(0o600)
     path.write_bytes(subprocess.check_output(command))
     with contextlib.closing(concoord.Session(f"{address}?key={path}")) as db:
-        with pytest.warns(ConcoordWarning, match="indexes of Row"):
-            assert list(concoord.proxy_for(Row)(session=db)) == ["a", "b"]
-        with pytest.raises(AccessDeniedError, match="--attributes"):
-            iter(concoord.proxy_for(Defaults)(session=db))
+        letters = concoord.proxy_for(Letters)(session=db)
+        assert (list(letters), list(reversed(letters))) == (["a", "b"], ["b", "a"])
+        for cls in Row, Defaults, Stack:
+            with pytest.raises(AccessDeniedError, match="--attributes"):
+                iter(concoord.proxy_for(cls)(session=db))
+    with concoord.connect(f"{address}?key={path}", cls="corners.Row") as row:
+        for loop in iter, reversed:
+            with pytest.raises(AccessDeniedError, match="--attributes"):
+                loop(row)
+
+
+def test_loop_over_a_sequence_has_the_order_of_its_own_methods(address, db):
+    with concoord.connect(address, cls="corners.Stack") as connected:
+        for stack in concoord.proxy_for(Stack)(session=db), connected:
+            assert (list(stack), list(reversed(stack))) == (["b", "a"], ["a", "b"])
+    with concoord.connect(address, cls="corners.Letters") as letters:
+        assert (list(letters), list(reversed(letters))) == (["a", "b"], ["b", "a"])
+
+
+def test_loop_whose_items_are_too_large_raises(db, name):
+    stack = concoord.proxy_for(Stack)(session=db, name=name)
+    stack.repeat(1 << 26)
+    with pytest.raises(ResultTooLargeError):
+        iter(stack)
 
 
 def test_loop_in_a_read_only_method_uses_indexes_up_to_version_5_except_for_a_mapping():

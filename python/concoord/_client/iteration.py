@@ -1,19 +1,19 @@
 """Implements `for` loops over the proxies of `proxy_for`, `connect` and `concoord object`.
 
-A loop first asks the replicas to run the object's own `__iter__`. That needs a token that may read
-attributes. If the replicas refuse, the loop falls back on `proxy[0]`, `proxy[1]` and so on, as
-Python does for any class that has only `__getitem__`.
+A loop asks the replicas to run the object's own `__iter__`. That needs a token that may read
+attributes, and items that fit into one reply. Otherwise the loop raises, unless Python itself would
+read `object[0]`, `object[1]` and so on, as it does for a class that has only `__getitem__`.
 """
 
 from __future__ import annotations
 
 import collections.abc
+import contextlib
 import itertools
 from typing import TYPE_CHECKING, Any
 
 from concoord._base.block import refuse_in_transaction
 from concoord._base.facets import MISSING, Facet, Reach, declared, reach_of
-from concoord._base.program_warnings import show
 from concoord._values.frozen import frozen
 from concoord.exception import AccessDeniedError, NoSuchMethodError, ResultTooLargeError
 
@@ -31,32 +31,41 @@ def iterate(proxy: Any) -> Iterator[Any]:
     """Return an iterator over the items of a proxy's object. This is the proxy's `__iter__`."""
     refuse_in_transaction("a loop over a proxy")
     cls = proxy._concoord_class  # noqa: SLF001 - private to users, not to this package
-    if cls is not None and declared(cls, "__iter__") is None:
+    if cls is None:
+        return map(frozen, _own_items(proxy, cls, "__iter__"))
+    method = declared(cls, "__iter__")
+    if method is None:
         raise TypeError(f"{cls.__name__!r} object is not iterable")
-    if cls is not None and issubclass(cls, collections.abc.Sequence):
+    if method is collections.abc.Sequence.__iter__:
         return _by_index(proxy)
     try:
-        return map(frozen, _own_items(proxy, cls))
+        return map(frozen, _own_items(proxy, cls, "__iter__"))
     except (AccessDeniedError, NoSuchMethodError, ResultTooLargeError):
-        if cls is not None and issubclass(cls, collections.abc.Mapping):
+        if method is not MISSING:
             raise
-    if cls is None or declared(cls, "__iter__") is not MISSING:
-        warning = (
-            f"this loop reads the items at the indexes of {type(proxy).__name__} (0, 1, 2, ...), "
-            "because the cluster did not run its __iter__ or the result was too large. The order "
-            "may differ. If the class has an __iter__, that method needs a token with "
-            "--attributes"
-        )
-        show([warning])
     return _by_index(proxy)
 
 
-def _own_items(proxy: Any, cls: type | None) -> list[Any]:
+def iterate_backwards(proxy: Any) -> Iterator[Any]:
+    """Return the iterator of `reversed(proxy)`. This is the proxy's `__reversed__`."""
+    refuse_in_transaction("a loop over a proxy")
+    cls = proxy._concoord_class  # noqa: SLF001 - private to users, not to this package
+    if cls is None:
+        with contextlib.suppress(NoSuchMethodError):
+            return map(frozen, _own_items(proxy, cls, "__reversed__"))
+    elif (method := declared(cls, "__reversed__")) is None:
+        raise TypeError(f"{cls.__name__!r} object is not reversible")
+    elif method not in (MISSING, collections.abc.Sequence.__reversed__):
+        return map(frozen, _own_items(proxy, cls, "__reversed__"))
+    return (proxy[index] for index in reversed(range(len(proxy))))
+
+
+def _own_items(proxy: Any, cls: type | None, name: str) -> list[Any]:
     def read(reach: Reach) -> list[Any]:
-        return list(proxy._call(Facet(reach, "__iter__", is_called=True).method))  # noqa: SLF001
+        return list(proxy._call(Facet(reach, name, is_called=True).method))  # noqa: SLF001
 
     if cls is not None:
-        return read(reach_of(cls, "__iter__"))
+        return read(reach_of(cls, name))
     try:
         return read(Reach.READ)
     except NoSuchMethodError:

@@ -97,10 +97,11 @@ class Proxy(BaseProxy):
     __slots__ = ("_call",)
 
     def __init_subclass__(cls, **arguments: Any) -> None:
-        """Add an `__iter__`, so that loops use the object's own order instead of indexes."""
+        """Make loops use the object's own order instead of indexes."""
         super().__init_subclass__(**arguments)
         if hasattr(cls, "__getitem__") and not hasattr(cls, "__iter__"):
             setattr(cls, "__iter__", iteration.iterate)  # noqa: B010 - hidden from type checkers
+            setattr(cls, "__reversed__", iteration.iterate_backwards)  # noqa: B010 - the same
 
     def __init__(
         self,
@@ -133,7 +134,7 @@ class Proxy(BaseProxy):
         Raises:
             UnreachableError: No replica answers.
             LimitError: The object exists with another limit than `arguments` give.
-            ValueError: You have passed both `bootstrap` and `session`.
+            ValueError: You have passed `session` with `bootstrap`, or with another `timeout`.
         """
         if bootstrap and session is not None:
             raise ValueError("give either bootstrap or session: a session is already connected")
