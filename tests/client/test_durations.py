@@ -161,9 +161,9 @@ def test_timeout_in_place_of_blocking_causes_a_warning(session):
         assert queue.get(block="1s") == "item"
 
 
-def test_port_in_place_of_the_timeout_causes_a_warning():
+def test_port_in_place_of_the_timeout_is_refused():
     for host in "127.0.0.1", "::1", "[::1]?dns=127.0.0.1:53":
-        with pytest.warns(UserWarning, match="write 'HOST:14001'"):
+        with pytest.raises(ValueError, match="write 'HOST:14001'"):
             aio.Counter(host, 14001)
     for arguments in ("127.0.0.1:1", 14001), ("[::1]:1", 14001), ("::1", 3600), ("::1", "14001s"):
         aio.Counter(*arguments)

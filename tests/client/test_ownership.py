@@ -250,10 +250,9 @@ def test_other_task_keeps_the_lock_of_a_closed_borrower_and_releases_it(shared):
         (aio.Lock, "bootstrap", "127.0.0.1:1"),
     ],
 )
-def test_borrower_warns_of_an_argument_that_its_session_overrides(cluster, cls, name, value):
+def test_borrower_refuses_an_argument_that_contradicts_its_session(cluster, cls, name, value):
     with proxy.Counter(cluster.address, timeout=20) as owner:
         cls(session=owner.session)
         cls(session=owner.session, timeout="20s")
-        with pytest.warns(UserWarning, match=f"{name} is ignored with session=") as warned:
+        with pytest.raises(ValueError, match=f"{name} .* session"):
             cls(session=owner.session, **{name: value})
-    assert [it.filename for it in warned] == [__file__]

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, get_args
 
 from concoord._base import rules
 from concoord._base.argument_types import check_type
+from concoord._base.duration import to_seconds
 from concoord._base.hosted_import import is_hosted_import
 from concoord._base.interface import module_name
 from concoord._base.old_names import keep_old_name
@@ -17,7 +18,7 @@ from concoord._client.base_proxy import BaseProxy
 from concoord._client.folder.install import UpgradePolicy, install
 from concoord._client.folder.presence import opening
 from concoord._client.mistaken_addresses import check_addresses
-from concoord._client.session import DEFAULT_TIMEOUT, AsyncSession, Session, connection_arguments
+from concoord._client.session import DEFAULT_TIMEOUT, AsyncSession, Session
 from concoord._concoord import BUILTIN_CLASSES, Client
 from concoord._values.module_classes import classes_in
 from concoord.exception import FolderError
@@ -119,7 +120,7 @@ def _client(
     folder = folder_in(place)
     if timeout is None:
         timeout = _UNLIMITED_SECONDS if folder is not None and os.isatty(0) else DEFAULT_TIMEOUT
-    _, seconds = connection_arguments(text, timeout)
+    seconds = to_seconds("timeout", timeout)
     if folder is None:
         check_addresses(text, has_classes=bool(classes))
         return Client.patient(text, seconds)

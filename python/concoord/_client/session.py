@@ -14,7 +14,6 @@ from concoord._base.argument_types import check_callable, check_type, wrong_type
 from concoord._base.duration import Duration, to_seconds
 from concoord._base.index import AN_INDEX, Index
 from concoord._base.old_names import keep_old_name
-from concoord._base.program_warnings import warn
 from concoord._base.search import Search, only_name
 from concoord._client import object_proxy
 from concoord._client.blocking import finish
@@ -750,31 +749,30 @@ def connection_arguments(bootstrap: str, timeout: Duration) -> tuple[str, float]
     # exception, since it is four hours.
     is_like_port = type(timeout) is int and timeout in range(14000, 15000) and timeout != 14400
     if is_like_port and not re.search(r"(^[^:?]*|\]):\d", bootstrap):
-        message = (
-            f"{timeout} is taken as the timeout in seconds. For a port, write 'HOST:{timeout}'; "
+        raise ValueError(
+            f"the timeout {timeout} looks like a port. For a port, write 'HOST:{timeout}'; "
             f"for such a timeout, '{timeout}s'"
         )
-        warn(message)
     return bootstrap, to_seconds("timeout", timeout)
 
 
 def lending_client(session: object, bootstrap: str, timeout: Duration) -> Client:
     """Return the client of the `session` argument of a proxy.
 
-    Warn if the proxy was also given a `bootstrap` or a `timeout`, which the session overrides.
+    Raise `ValueError` if the proxy's `bootstrap` or `timeout` contradicts the session.
     """
     client = getattr(session, "_client", None)
     if not isinstance(client, Client):
         raise wrong_type("session", session, "a Session, such as proxy.session")
     if bootstrap and bootstrap != client.bootstrap:
-        warn(f"bootstrap is ignored with session=, which uses {client.bootstrap}")
-    # Programs may pass anything here, such as `None`.
-    with contextlib.suppress(TypeError, ValueError):
-        if timeout != DEFAULT_TIMEOUT and to_seconds("timeout", timeout) != client.timeout:
-            warn(
-                f"timeout is ignored with session=, whose own {client.timeout:g} seconds apply: "
-                "set it in Session(bootstrap, timeout)"
-            )
+        raise ValueError("give either bootstrap or session: a session is already connected")
+    is_given = timeout not in (None, DEFAULT_TIMEOUT)
+    if is_given and to_seconds("timeout", timeout) != client.timeout:
+        raise ValueError(
+            f"a proxy has the timeout of its session, which is {client.timeout:g} seconds: omit "
+            "timeout, or pass it to Session or concoord.open. To limit the wait for a lock, pass "
+            "timeout to acquire"
+        )
     return client
 
 
