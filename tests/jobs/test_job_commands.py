@@ -15,6 +15,7 @@ import pytest
 from support.dev import CONCOORD
 from support.needs import require
 from support.paths import ROOT
+from support.servers import reserved_port
 from support.waiting import until
 
 import concoord
@@ -29,13 +30,10 @@ HOSTILE = "\x1b[2J\nforged\u202e"
 
 TASKS = """
 import os, threading
-import concoord
 from concoord.proxy.jobs import Jobs
 
 jobs = Jobs(os.environ["ADDRESS"], name="worker")
-idle = Jobs(os.environ["ADDRESS"])
-shared = concoord.open(os.environ["ADDRESS"]).jobs("shared")
-shared.task(name="nothing")(lambda job: None)
+idle = Jobs(os.environ["CLUSTER"])
 
 @jobs.task
 def hang(job):
@@ -104,7 +102,8 @@ def worker(cluster, tmp_path):
 
     @contextlib.contextmanager
     def worker(*words: str, **variables: str) -> Iterator[subprocess.Popen[str]]:
-        environment = {**os.environ, "ADDRESS": cluster.address, "AWS_SECRET": "s", **variables}
+        environment = {**os.environ, "AWS_SECRET": "s"}
+        environment |= {"ADDRESS": cluster.address, "CLUSTER": cluster.address, **variables}
         options = {"cwd": tmp_path, "env": environment, "stderr": subprocess.PIPE, "text": True}
         with subprocess.Popen([*CONCOORD, "worker", *words], **options) as process:
             try:
@@ -134,9 +133,45 @@ def test_worker_limits_its_jobs_and_hands_them_back_at_a_signal(cluster, worker,
             assert [it.result(20) for it in handles] == [("s", 1)] * 3
 
 
-def test_worker_warns_if_its_address_splits_the_queue_from_a_session(cluster, worker):
-    with worker("billing:shared", "-b", cluster.address, ADDRESS="127.0.0.1:1") as moved:
-        assert "The session that it came from stays at 127.0.0.1:1" in moved.stderr.readline()
+def write_tasks(folder, *lines):
+    start = "import os, concoord, concoord.proxy\naddress = os.environ['ADDRESS']"
+    task = "jobs.task(name='answer')(lambda job: 42)"
+    (folder / "sharing.py").write_text("\n".join([start, *lines, task]))
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ["db = concoord.open(address)", "jobs = db.jobs('shared')"],
+        ["db = concoord.open(address)", "jobs = concoord.proxy.Jobs(address)"],
+        ["jobs = concoord.proxy.Jobs(address)", "seen = jobs.session.get(concoord.proxy.Map)"],
+    ],
+)
+def test_worker_refuses_to_split_the_queue_from_a_session(cluster, worker, tmp_path, lines):
+    write_tasks(tmp_path, *lines)
+    with (
+        reserved_port() as port,
+        worker("sharing:jobs", "-b", cluster.address, ADDRESS=f"127.0.0.1:{port}") as moved,
+    ):
+        assert f"tasks could still write to 127.0.0.1:{port}" in moved.stderr.readline()
+        assert moved.wait(20) == 2
+
+
+def test_worker_moves_a_queue_if_no_session_stays_behind(cluster, worker, tmp_path):
+    with Jobs(cluster.address, name="shared") as jobs, reserved_port() as port:
+        unused = f"127.0.0.1:{port}"
+        for line, address in [
+            ("jobs = concoord.open(address).jobs('shared')", unused),
+            (
+                "db = concoord.open(address); jobs = db.jobs('shared')",
+                f"{cluster.address},{unused}",
+            ),
+        ]:
+            write_tasks(tmp_path, line)
+            with worker("sharing:jobs", "-b", cluster.address, ADDRESS=address) as moved:
+                assert jobs.start("answer").result(20) == 42
+                moved.terminate()
+                moved.wait(20)
 
 
 def test_history_names_the_module_of_a_worker(cluster, worker):
@@ -160,7 +195,7 @@ def test_log_of_a_worker_escapes_the_texts_of_users(cluster, worker):
         ("billing.py:jobs", 2, "as module:variable"),
         ("missing:jobs", 4, "no module named 'missing'"),
         ("broken:jobs", 4, "ZeroDivisionError"),
-        ("billing:hang", 4, "has no Jobs named 'hang'; it has jobs, idle, shared"),
+        ("billing:hang", 4, "has no Jobs named 'hang'; it has jobs, idle"),
         ("billing:idle", 4, "has no tasks"),
     ],
 )

@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import sys
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from concoord._client.base_proxy import BaseProxy
 from concoord._client.folder.commands import address_for
-from concoord._client.ownership import Ownership
+from concoord._client.object_proxy import BaseObjectProxy
+from concoord._client.session import Session
+from concoord._concoord import Client
 from concoord._host.code import class_names
 from concoord._host.code.load import LoadError, load_module
 from concoord._jobs.client.tasks import Registry
 from concoord._jobs.worker.worker import GRACE_SECONDS, run_until_signal
 from concoord._tools.terminal import HarmlessFormatter, complain
 from concoord.exception import ConcoordError, RefusedError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 FAILED, USAGE, NOT_FOUND, REFUSED = 1, 2, 4, 8
 """Exit codes of the program."""
@@ -45,8 +52,8 @@ def main() -> int:
         return _fail(USAGE, _target_error(target))
     try:
         jobs = find_jobs(module_name, variable)
-        if boot:
-            _move(jobs, address_for(*boot))
+        if boot and (refusal := _move(jobs, address_for(*boot))):
+            return _fail(USAGE, refusal)
         # This does nothing if the module has set up logging itself.
         handler = logging.StreamHandler()
         handler.setFormatter(HarmlessFormatter("%(asctime)s %(levelname)s %(message)s"))
@@ -59,19 +66,39 @@ def main() -> int:
     return 0
 
 
-def _move(jobs: Any, address: str) -> None:
-    """Connect the queue to the cluster of `-b`.
+def _move(jobs: Any, address: str) -> str | None:
+    """Connect the queue to the cluster of `-b`. Return a refusal if that would split the program.
 
-    Warn if the queue shares a session, since that session stays with its former cluster.
+    A task that uses another session or proxy would write to the queue's former cluster.
     """
     former = jobs._client.bootstrap  # noqa: SLF001 - private to users, not to this package
-    if jobs._ownership is not Ownership.OWNED and former != address:  # noqa: SLF001
-        complain(
-            "concoord",
-            "warning: -b moves only the queue. The session that it came from stays at "
-            f"{former.partition('?')[0]}, so let tasks get their objects from jobs.session",
-        )
     jobs.connect_to(address)
+    if _addresses(former) & _addresses(address):
+        return None
+    users = {name for name, at in _connections() if _addresses(at) & _addresses(former)}
+    if not users:
+        return None
+    return (
+        f"-b would move only the queue, and tasks could still write to {former.partition('?')[0]} "
+        f"through the module's {' and '.join(sorted(users))}. Omit -b, and let the module choose "
+        "its cluster, for example by an environment variable. Or keep no other session or proxy "
+        "than the queue, and let tasks get their objects from jobs.session"
+    )
+
+
+def _addresses(bootstrap: str) -> set[str]:
+    return {it.strip() for it in bootstrap.partition("?")[0].split(",")} - {""}
+
+
+def _connections() -> Iterator[tuple[str, str]]:
+    """Yield the class name and the bootstrap of each open session and proxy in this process."""
+    gc.collect()
+    for each in gc.get_objects():
+        # `isinstance` would load the lazy objects of frameworks.
+        if issubclass(type(each), (Session, BaseProxy, BaseObjectProxy)):
+            for client in gc.get_referents(each):
+                if type(client) is Client and client.health()[0] != "closed":
+                    yield type(each).__name__, client.bootstrap
 
 
 def _target_error(target: str) -> str:
