@@ -6,6 +6,7 @@ import re
 import shutil
 from typing import TYPE_CHECKING
 
+import pytest
 from support.folders import OPEN, SHOP
 from support.waiting import until
 
@@ -140,6 +141,24 @@ def test_class_that_may_have_moved_is_not_left_behind(project: Project) -> None:
     project.output(OPEN + "cart.add(1)")
     (project.folder / "shop.py").rename(project.folder / "store.py")
     assert "--rename shop.Cart=" in project.error(OPEN.replace("shop", "store"))
+
+
+@pytest.mark.long_after(1)
+@pytest.mark.parametrize("has_moved", [True, False])
+def test_absent_class_that_may_have_moved_is_not_left_behind(
+    project: Project, has_moved: bool
+) -> None:
+    project.write("shop.py", SHOP + "class Till: ...")
+    project.output(OPEN + "cart.add(1)")
+    project.write("shop.py", "class Till: ...")
+    project.output("import concoord, shop; concoord.open('./data', shop)")
+    project.write("store.py", SHOP)
+    program = OPEN.replace("shop", "store") + "print(cart.show())"
+    moved, _, other = project.error(program).partition("If it is another class")
+    assert "--rename shop.Cart=store.Cart" in moved
+    done = project.follow_advice(moved if has_moved else other, "upgrade")
+    assert done.returncode == 0, done.stderr
+    assert project.output(program) == ("[1]" if has_moved else "[]")
 
 
 def test_earlier_files_drop_no_constraint_without_force(project: Project) -> None:

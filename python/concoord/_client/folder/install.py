@@ -8,7 +8,7 @@ import os
 import shlex
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from typing import TYPE_CHECKING, Literal, NamedTuple, NoReturn
 
 from concoord._base import code_notes, edit_command
 from concoord._base.hosted_import import hosted_import
@@ -49,6 +49,8 @@ class _Options(NamedTuple):
 
     words: list[str]
     warnings: list[str]
+    absent_namesakes: list[tuple[str, str]]
+    """Pairs of an absent class and a new class that has its name in another module."""
 
 
 def install(opening: Opening, classes: Sequence[str], policy: UpgradePolicy) -> None:
@@ -142,6 +144,8 @@ def _upgrade(
     path = opening.folder.path
     arguments = [*classes, *READY_MADE] if classes else [*differences]
     options = _options(stored, classes)
+    if options.absent_namesakes:
+        _refuse_namesake(opening, stored, classes, *options.absent_namesakes[0])
     arguments += options.words
     if may_go_back:
         arguments.append("--go-back")
@@ -165,6 +169,17 @@ def _upgrade(
     if outcome.backup:
         say(f"The data before the migration is in {outcome.backup}.")
     return installed
+
+
+def _refuse_namesake(
+    opening: Opening, stored: _StoredCode, classes: Sequence[str], old: str, new: str
+) -> NoReturn:
+    command = _command_line(opening, stored, classes)
+    raise FolderError(
+        f"{new} would start without the objects of {old}, which {opening.folder.path} keeps "
+        "although your code lacks that class. If the class has moved, run "
+        f"`{command} --rename {old}={new}`. If it is another class, run `{command}`."
+    )
 
 
 def _failure_advice(opening: Opening, outcome: Outcome, command: str) -> str:
@@ -218,6 +233,7 @@ def _options(stored: _StoredCode, classes: Sequence[str]) -> _Options:
     """
     options = []
     warnings = []
+    namesakes = []
     keeps_missing = bool(classes)
     for new in (it for it in classes if it not in stored.classes):
         for old in _unnamed(stored, classes):
@@ -225,7 +241,9 @@ def _options(stored: _StoredCode, classes: Sequence[str]) -> _Options:
                 options += ["--rename", f"{old}={new}"]
             elif old.rpartition(".")[2] != new.rpartition(".")[2]:
                 continue
-            elif _imported(old) is None and old not in stored.absent_classes():
+            elif _imported(old) is None and old in stored.absent_classes():
+                namesakes.append((old, new))
+            elif _imported(old) is None:
                 # The class may have moved. The upgrade then fails, and names both options.
                 keeps_missing = False
             else:
@@ -233,7 +251,8 @@ def _options(stored: _StoredCode, classes: Sequence[str]) -> _Options:
                     f"{new} is installed as a new class, and lacks the objects of {old}, which "
                     "has the same name in another module"
                 )
-    return _Options([*options, "--keep-missing"] if keeps_missing else options, warnings)
+    words = [*options, "--keep-missing"] if keeps_missing else options
+    return _Options(words, warnings, namesakes)
 
 
 def _unnamed(stored: _StoredCode, classes: Sequence[str]) -> list[str]:
