@@ -238,6 +238,7 @@ class Shop:
 
     def search(self, filters: list[And]) -> None: ...
 
+    @concoord.recorded
     def untyped(self, value, limit: int = None):  # noqa: RUF013
         return repr((value, limit))
 

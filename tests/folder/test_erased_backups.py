@@ -24,9 +24,9 @@ class User:
     def __init__(self, mail):
         self.mail, self.notes, self.is_kept = mail, concoord.SortedDict({1: mail}), False
         concoord.call_later(3600, "echo", mail)
-        concoord.emit(mail)
 
     def echo(self, text):
+        concoord.emit(self.mail)
         return text
 
     def keep(self):
@@ -55,8 +55,8 @@ from shop import Order, User
 db = concoord.open("./data", User, Order)
 
 def add(name, secret):
-    concoord.create(db.get(User, name, secret))
-    concoord.create(db.get(Order, f"of-{name}", name, secret))
+    db.get(User, name, mail=secret).echo("")
+    db.get(Order, f"of-{name}", user=name, address=secret)
 
 def erase(name):
     return concoord.remove(db.get(User, name), erase=True)

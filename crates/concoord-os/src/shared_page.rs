@@ -42,17 +42,22 @@ impl SharedPage {
     }
 
     /// Replaces the message in the shared page. A message that is too long is truncated.
+    ///
+    /// No byte of the former message stays in the file, since it may name an erased object.
     pub fn write(&self, message: &[u8]) {
         let [_, version, length, content @ ..] = self.words();
         // A sequence lock: the version is odd while the content is incomplete.
         let odd = version.load(Relaxed) | 1;
         version.store(odd, Relaxed);
         fence(Release);
+        let former_words = length.load(Relaxed).div_ceil(8) as usize;
         length.store(message.len() as u64, Relaxed);
         let (whole, rest) = message.as_chunks();
         let last = rest.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte));
         let values = whole.iter().map(|bytes| u64::from_le_bytes(*bytes)).chain([last]);
         content.iter().zip(values).for_each(|(word, value)| word.store(value, Relaxed));
+        let left_over = content.iter().take(former_words).skip(whole.len() + 1);
+        left_over.for_each(|word| word.store(0, Relaxed));
         version.store(odd.wrapping_add(1), Release);
     }
 

@@ -53,6 +53,8 @@ impl Monitor {
         if evidence.is_none() {
             this.page.counter().store(0, Relaxed);
         }
+        // Releases before 3.0 have left the ends of longer marks in the page.
+        this.page.write(&[0; SharedPage::BYTES]);
         this.clear_mark();
         let externalized = progress.max(this.page.counter().load(Relaxed));
         let evidence = evidence.unwrap_or_default();
