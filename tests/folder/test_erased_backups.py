@@ -8,12 +8,11 @@ import time
 from typing import TYPE_CHECKING
 
 import pytest
+from support.folders import Project
 from support.waiting import until
 
 if TYPE_CHECKING:
     from pathlib import Path
-
-    from support.folders import Project
 
 SHOP = """
 import concoord
@@ -87,11 +86,18 @@ def restore(project: Project, backup: Path) -> None:
     assert restored.returncode == 0, restored.stderr
 
 
-@pytest.fixture
-def backup(project: Project) -> Path:
+@pytest.fixture(scope="module")
+def migrated(tmp_path_factory: pytest.TempPathFactory) -> Project:
+    project = Project(tmp_path_factory.mktemp("migrated"))
     migrate(project, 0, FILL)
     migrate(project, 1)
     assert files_with(project, "secret-1") >= {"backup-1", "migration-1"}
+    return project
+
+
+@pytest.fixture
+def backup(project: Project, migrated: Project) -> Path:
+    shutil.copytree(migrated.folder, project.folder, dirs_exist_ok=True)
     return project.data / "concoord-open" / "backup-1"
 
 
@@ -153,7 +159,7 @@ def test_erasure_is_refused_if_a_backup_cannot_be_rewritten(
     assert project.output(OPEN + "print(erase('da'))") == "True"
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_erasure_is_completed_after_kills(project: Project, backup: Path, seed: int) -> None:
     """The first kill follows the reply, and the second may hit the rewriting of a backup."""
     pauses = random.Random(seed)

@@ -117,7 +117,7 @@ impl BackupEraser {
             return true;
         }
         let eraser = Arc::clone(self);
-        let passed = spawn_blocking(move || eraser.pass()).await.expect("a pass does not panic");
+        let passed = spawn_blocking(move || eraser.pass()).await.map_err(io::Error::from).flatten();
         passed.inspect_err(|error| tracing::error!("an erasure is incomplete: {error}")).is_ok()
     }
 

@@ -92,7 +92,8 @@ fn rewrite_through(
     if changes.0.values().all(|it| it.iter().next().is_none()) {
         return Ok(());
     }
-    snapshot.content = Content::Tables(store.preview(view.tables().clone(), &changes)?);
+    store.write_drafts(view.tables(), &changes)?;
+    snapshot.content = Content::Tables(store.view(view.tables().clone())?);
 
     // A backup that this host did not trust must not gain its signature.
     let keys = signer.map(|_| KeyStore::load(key_file)).transpose()?;
