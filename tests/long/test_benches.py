@@ -33,6 +33,7 @@ LOADS = {
     "gateway": ("--rounds 1 --seconds 1", "| read | 64 |"),
     "growth": ("--sizes 2000 4000 --rounds 1 --calls 100", "| freeing the items: longest call"),
     "history": (f"{BRIEF} --least 0", "| 64 clients, hosted, durable |"),
+    "job-cost": (f"HEAD --base-concoord {PROGRAM} {JOBS}", "| a job of five steps |"),
     "jobs": (f"{JOBS} --patience 1", "| DBOS | not within 1 s"),
     "locks": ("--seconds 0.5", "ZooKeeper"),
     "migrations": ("--objects 100 --rounds 1", "| the data |"),
