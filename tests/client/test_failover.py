@@ -320,7 +320,7 @@ def test_each_built_in_object_with_a_module_file_is_tested() -> None:
     modules = {module.name for module in pkgutil.iter_modules(concoord.object.__path__)}
     examples = {file.stem for file in (ROOT / "examples").glob("*.py")}
     ready_made = {"jobpage", "jobs", "ratelimiter", "schedule", "storedjob", "_timetable"}
-    ready_made |= {"_joblines", "_jobsteps", "_jobterms", "_migrations"}
+    ready_made |= {"_joblines", "_jobrecount", "_jobsteps", "_jobterms", "_migrations"}
     assert modules - examples - ready_made <= {name.lower() for name in OBJECTS}
 
 

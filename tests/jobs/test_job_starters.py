@@ -4,6 +4,7 @@ import contextlib
 import shutil
 import subprocess
 from pathlib import Path
+from unittest.mock import Mock
 
 import budgets
 import pytest
@@ -14,6 +15,7 @@ from support.waiting import until
 import concoord
 from concoord import Caller
 from concoord._base import rules
+from concoord._host.runtime import starters
 from concoord.exception import FatalJobError, JobFailedError
 from concoord.object.jobs import Jobs as Queue
 from concoord.object.storedjob import StoredJob
@@ -28,6 +30,13 @@ def define_task(jobs):
             raise FatalJobError
         if job.id.startswith("waiting"):
             job.wait_for("go")
+        if job.id.startswith("parent"):
+            job.wait_for("start")
+            child = job.step("create", lambda: task.start(id=f"child of {job.id}").id)
+            job.wait_for("read")
+            return job.result_of("child", child)
+        if job.id.startswith("reader"):
+            return job.results_of("others", ["waiting", "waiting too"])
         return job.step("answer", str, "secret")
 
     return jobs
@@ -125,6 +134,33 @@ def test_wrong_method_starts_no_job(objects, tenant, method, error):
     assert objects.names(StoredJob) == []
 
 
+def test_method_is_called_when_its_object_can_be_loaded_again(jobs, local, tenant, monkeypatch):
+    handle = jobs.handle(tenant.ask("job"))
+    with monkeypatch.context() as patch:
+        patch.setattr(starters, "clean_up", Mock(side_effect=ImportError("no module")))
+        assert handle.cancel()
+        assert "no module" in jobs.show("job")["warnings"][0]
+        assert handle.delete()
+        local.advance(minutes=5)
+    assert tenant.released == []
+    local.advance(days=9)
+    assert tenant.released == ["job"]
+
+
+def test_existing_job_must_be_able_to_call_the_method(objects, jobs, local, tenant):
+    jobs.start("task", id="waiting for a client")
+    for job in "done", "dead", "waiting":
+        tenant.ask(job)
+    local.run()
+    assert (tenant.ask("done"), tenant.ask("waiting")) == ("done", "waiting")
+    assert tenant.ask("dead", None) == "dead"
+    for job in "dead", "waiting for a client":
+        with pytest.raises(ValueError, match="another id"):
+            tenant.ask(job)
+    with pytest.raises(ValueError, match="another id"):
+        objects.get(Tenant, "bob").ask("waiting")
+
+
 def test_client_can_not_name_a_method_of_an_object(objects):
     with pytest.raises(AttributeError, match="no public method"):
         objects.get(Queue, "q").start_for("key", None, "task")
@@ -159,6 +195,34 @@ def test_erasure_reaches_jobs_when_they_have_ended(objects, jobs, local, tenant,
     local.run()
     assert (ids_of(jobs), tenant.released) == (["of a client", "of bob"], [])
     assert jobs.counts()["tasks"] == {"task": {"done": 2}}
+
+
+def test_erased_job_stays_until_a_waiting_job_has_read_its_result(jobs, local, tenant):
+    first, second = (jobs.handle(tenant.ask(it)) for it in ("waiting", "waiting too"))
+    reader = jobs.start("task", id="reader")
+    first.signal("go")
+    local.run()
+    concoord.remove(tenant, erase=True, wait=True)
+    second.signal("go")
+    assert reader.result() == ["secret", "secret"]
+    local.advance(minutes=1)
+    assert ids_of(jobs) == ["reader"]
+
+
+@pytest.mark.parametrize("signals", [[], ["start"], ["start", "read"]], ids=len)
+def test_erasure_reaches_the_jobs_that_a_job_has_started(jobs, local, tenant, signals):
+    parent, other = jobs.handle(tenant.ask("parent")), jobs.start("task", id="parent too")
+    for signal in signals:
+        parent.signal(signal)
+    local.run()
+    concoord.remove(tenant, erase=True, wait=True)
+    for signal in "start", "read":
+        other.signal(signal)
+        if signal not in signals:
+            parent.signal(signal)
+        local.advance(minutes=1)
+    assert ids_of(jobs) == ["child of parent too", "parent too"]
+    assert jobs.counts()["totals"]["done"] == 4
 
 
 def test_erasure_reaches_more_jobs_than_one_step_handles(jobs, local, tenant):

@@ -107,6 +107,8 @@ class Conversion:
     that index, a part at a time: first the running jobs, which hold slots, then the ready ones in
     their order. Last they remove the pages. The queue serves calls meanwhile. It leaves a job that
     becomes ready to the conversion, unless that has passed its place, so no job overtakes another.
+
+    A queue also builds its lines anew in this way when some of its jobs have vanished.
     """
 
     def __init__(self, *roots: Any) -> None:

@@ -16,6 +16,7 @@ import uuid
 from typing import Any
 
 import concoord
+from concoord._host.runtime import starters
 from concoord.exception import (
     AccessDeniedError,
     BlockingReturn,
@@ -25,6 +26,7 @@ from concoord.exception import (
 )
 from concoord.object import _migrations
 from concoord.object._joblines import LAST, Lines, count
+from concoord.object._jobrecount import Recount, wrong_state
 from concoord.object._jobterms import (
     CANCELLED,
     COUNT_MAX,
@@ -71,6 +73,9 @@ HOLDERS_SHOWN = 10
 REMIND_SECONDS = 0.5
 """How long a worker has for its `take` before the others are told of the job."""
 
+CLEAN_UP_SECONDS = 60
+"""The time between two tries to reach a starter that can't be loaded, for its `on_failure`."""
+
 Taker = tuple[str, dict[str, int | None]]
 """A worker: its name, and the limit of each of its tasks."""
 
@@ -79,6 +84,8 @@ class Jobs:
     """A queue of jobs. Each has steps whose results are stored, and is retried if it fails."""
 
     __concoord_needs__ = (StoredJob, JobPage)
+
+    recount: Recount | None = None
 
     def __init__(self) -> None:
         """Create an empty queue."""
@@ -122,7 +129,8 @@ class Jobs:
 
         `encoded` is `concoord.encode((args, kwargs))`, and replaces those two. `kwargs` may then
         have the `trace` that the job continues, and an `origin`. Jobs with the same origin have the
-        same step keys, so one that is started again after a restore repeats no payment.
+        same step keys, so one that is started again after a restore repeats no payment. With a
+        `creator`, which `take` gives to workers, the job is erased with the starter of that job.
         """
         return self._start({}, task, args, kwargs, id, delay, priority, key, per_key, encoded)
 
@@ -210,7 +218,8 @@ class Jobs:
         states = {it: sum(counts.get(it, 0) for counts in self.tasks.values()) for it in STATES}
         lines = self.lines.lengths.items()
         firsts = [job for task, lanes in lines for job in self.lines.first(task, list(lanes), 1)]
-        since = min((_job(it.id).summary()["changed"] for it in firsts), default=None)
+        summaries = (_job(it.id).summary() for it in firsts)
+        since = min((it["changed"] for it in summaries if it["state"]), default=None)
         return {
             "states": states,
             "tasks": self.tasks,
@@ -318,6 +327,7 @@ class Jobs:
         if worker not in self.staff:
             lost = concoord.call_when_lost(concoord.caller().session, "_forget_worker", worker)
             self.staff[worker] = lost, time.time(), tuple(tasks)
+            self._look_for_missing_jobs()
         # Workers of one program share the dict, which is then pickled once.
         limits = next((it for _, (_, it) in self.takers.values() if it == limits), limits)
         taker = worker, limits
@@ -453,14 +463,28 @@ class Jobs:
         for command in commands:
             concoord.wake(command, outcome)
 
+    @concoord.internal
+    def clean_up(self, fields: tuple[str, str, str, bool], id: str) -> str | None:
+        """Let a starter call its `on_failure`. If that must wait, return why.
+
+        The queue has the timer for the next try, because the job may be deleted meanwhile.
+        """
+        try:
+            starters.clean_up(fields, id)
+        except Exception as error:  # the job must end even if the starter can't be loaded
+            concoord.call_later(CLEAN_UP_SECONDS, "_clean_up", fields, id)
+            return str(error)
+        return None
+
     def __concoord_cancelled__(self, command: Any) -> None:
         """Forget a `take` that no longer waits."""
         if command in self.takers:
             self._end_take(command)
 
+    @concoord.atomic
     def __concoord_removing__(self) -> None:
         """Refuse the removal while there are jobs. No worker would find them again."""
-        if self.tasks or self.conversion:
+        if (self.tasks and _find(limit=1)) or self.conversion:
             message = (
                 "the queue still has jobs: first delete them, or remove the objects of StoredJob "
                 f"whose names begin with {_name_of('')!r}"
@@ -496,6 +520,9 @@ class Jobs:
             fields["trace"] = kwargs["trace"][:TRACE_CHARS_MAX]
         if encoded is not None and kwargs and isinstance(kwargs.get("origin"), str):
             fields["origin"] = kwargs["origin"][:ORIGIN_CHARS_MAX]
+        if encoded is not None and kwargs and (creator := kwargs.get("creator")):
+            name, identity = creator
+            links = concoord.get(StoredJob, name).links(identity)
         queue = concoord.get(type(self), concoord.object_name())
         self._move(_job(id).start(queue, self.totals["started"], delay, fields | links), "started")
         return id
@@ -532,6 +559,35 @@ class Jobs:
         # This also replaces the calls from before the upgrade, which have not named their workers.
         for command in list(self.takers):
             self._end_take(command)
+
+    @concoord.atomic
+    def _clean_up(self, fields: tuple[str, str, str, bool], id: str) -> None:
+        self.clean_up(fields, id)
+
+    def _look_for_missing_jobs(self) -> None:
+        """Begin to forget the jobs that a restored backup lacks, if there are any."""
+        if self.recount or not (state := wrong_state(StoredJob.by_state, self.tasks)):
+            return
+        self.recount = Recount(state)
+        concoord.call_later(0, "_recount")
+        if state in (READY, RUNNING) and not self.conversion:
+            # Such jobs stand in lines, and hold the slots of their keys.
+            self.lines, self.conversion = Lines(), _migrations.Conversion()
+            concoord.call_later(0, "_convert")
+
+    @concoord.atomic
+    def _recount(self) -> None:
+        if self.recount and self.recount.advance(StoredJob.by_state, self.tasks):
+            concoord.call_later(0, "_recount")
+            return
+        self.recount = None
+        self._look_for_missing_jobs()
+        self._offer_all()
+
+    def _count(self, job: Place, change: int) -> None:
+        count(self.tasks, job.task, job.state, change)
+        if self.recount:
+            self.recount.follow(job, change)
 
     def _give(self, taker: Taker, policies: dict[str, Any], most: int) -> list[dict[str, Any]]:
         """Begin the first jobs that a worker may take."""
@@ -602,7 +658,7 @@ class Jobs:
         return True
 
     def _leave(self, job: Place, *, keeps_slot: bool) -> None:
-        count(self.tasks, job.task, job.state, -1)
+        self._count(job, -1)
         if job.state == READY:
             self.lines.remove_ready(job)
         elif job.state == RUNNING:
@@ -616,7 +672,7 @@ class Jobs:
             self._offer_all()
 
     def _arrive(self, job: Place) -> None:
-        count(self.tasks, job.task, job.state, 1)
+        self._count(job, 1)
         if job.state == RUNNING:
             self.lines.add_running(job)
         elif job.state in FINISHED:

@@ -79,7 +79,7 @@ REPLIES_BYTES_MAX = 4 << 20
 READ_SECONDS = 60
 """Such a job is kept for at least this time."""
 
-NEEDED_SECONDS = 3600
+NEEDED_SECONDS, ERASED_NEEDED_SECONDS = 3600, 60
 """A job whose result another one still needs is kept for this much longer."""
 
 REFUSALS_MAX = 30
@@ -96,7 +96,7 @@ class StoredJob:
 
     # This leaves out a job that has not been started.
     by_state = concoord.Index("queue_name", "state", "order", keep_none=False)
-    # The worker uses this index, and the method `_erase`, when it erases a starter.
+    # The erasure of a starter finds its jobs in this index, and calls their method `_erase`.
     by_starter = concoord.Index("starter")
 
     starter: str | None = None
@@ -105,6 +105,8 @@ class StoredJob:
     """The method of that object that `on_failure` has named, until the job has called it."""
     is_erased = False
     """Whether that object was erased, so that the job is erased when it ends."""
+    creator: str | None = None
+    """The object of the job whose task has started this job, and has passed its starter on."""
     origin: str | None = None
     """What has started the job, if that would start it again after a restore."""
     culprits: tuple[StepKey, ...] = ()
@@ -157,6 +159,12 @@ class StoredJob:
             if self.task != fields["task"]:
                 message = f"the job {self.id!r} exists already, with the task {self.task!r}"
                 raise ValueError(message)
+            wanted, own = fields.get("clean_up"), self.clean_up and starters.present(self.clean_up)
+            if wanted and wanted != own and self.state != DONE:
+                raise ValueError(
+                    f"the job {self.id!r} exists already, is {self.state}, and won't call this "
+                    "on_failure: start a job with another id"
+                )
             return None
         self.steps.put("arguments", fields.pop("arguments"))
         vars(self).update(fields, queue=queue, number=number, created=time.time())
@@ -177,6 +185,7 @@ class StoredJob:
         outcomes = list(self.steps.all())
         move = self._enter(RUNNING, time_limit(policy["time_limit"], outcomes), "_time_out")
         self.timers.append(concoord.call_when_lost(concoord.caller().session, "_lose"))
+        is_linked = self.starter or self.is_erased
         return move, {
             "id": self.id,
             "task": self.task,
@@ -187,9 +196,23 @@ class StoredJob:
             "identity": self._identity(),
             "arguments": self.steps.value("arguments"),
             "outcomes": list(map(tuple, outcomes)),
+            "creator": (concoord.object_name(), self._identity()) if is_linked else None,
+            "waits": list(self.steps.waits),
             "size": self.steps.size,
             "trace": self.trace,
         }
+
+    @concoord.internal
+    @concoord.readonly
+    def links(self, identity: str) -> dict[str, Any]:
+        """Return the attributes by which a job that this job starts is erased with its starter.
+
+        A task may start a job in another cluster, where its own id names another job.
+        """
+        if self.state is None or identity != self._identity():
+            return {}
+        name = concoord.object_name()
+        return {"starter": self.starter, "is_erased": self.is_erased, "creator": name}
 
     @concoord.internal
     @concoord.readonly
@@ -286,7 +309,7 @@ class StoredJob:
         """Use up an attempt. `Jobs.fail` describes the parameters."""
         self.steps.forget_failures([(name, nth) for name, nth in retried])
         self.culprits = tuple((name, nth) for name, nth in culprits)
-        if outcome == FAILED and (advice := self._advice(is_any_meant=not (is_fatal or culprits))):
+        if outcome == FAILED and (advice := self._advice(only_culprits=bool(is_fatal or culprits))):
             error = f"{error[: max(100, ERROR_CHARS_MAX - len(advice) - 3)]} ({advice})"
         self._end_stay(outcome)
         self._note_error(error, traceback)
@@ -341,7 +364,7 @@ class StoredJob:
         """
         if self.state not in (DEAD, CANCELLED):
             return None
-        if self.state == DEAD and (advice := self._advice(is_any_meant=False)):
+        if self.state == DEAD and (advice := self._advice(only_culprits=True)):
             raise RefusedError(f"the job {self.id!r} would die again: {advice}")
         steps = self.steps
         steps.forget_failures([it.key for it in steps.failed() if not steps.is_followed(it)])
@@ -465,21 +488,24 @@ class StoredJob:
 
     @concoord.atomic
     def _expire(self) -> None:
-        if any(parent.needs_children(wait) for parent, wait in self._parents()):
-            self.due = time.time() + NEEDED_SECONDS
-            self.timers = [concoord.call_later(NEEDED_SECONDS, "_expire")]
+        readers = self._parents()
+        if self.is_erased and self.creator:
+            # That job may have yet to ask for the result, under a name that nobody knows.
+            readers.append((concoord.get(StoredJob, self.creator), ""))
+        if any(reader.needs_children(wait) for reader, wait in readers):
+            seconds = ERASED_NEEDED_SECONDS if self.is_erased else NEEDED_SECONDS
+            self._set_timer(seconds, "_expire")
             return
-        concoord.remove_self()
+        self._remove()
         self._report((self.place(), None))
 
     @concoord.atomic
     def _erase(self) -> None:
-        """Erase the job now if it has finished, and otherwise when it ends."""
+        """Erase the job as soon as it has finished, and no other job needs its result."""
         self.starter = self.clean_up = None
         self.is_erased = True
         if self.state in FINISHED:
-            self._remove()
-            self._report((self.place(), None))
+            self._expire()
 
     @concoord.atomic
     def _end_wait(self, command: Any) -> None:
@@ -492,11 +518,8 @@ class StoredJob:
     def _clean_up(self) -> None:
         """Let the starter call its `on_failure`, unless it has done so before a retry."""
         fields, self.clean_up = self.clean_up, None
-        try:
-            if fields:
-                starters.clean_up(fields, self.id)
-        except Exception as error:  # the job must end even if the starter can't be loaded
-            self.warn([f"on_failure was not called: {error}"])
+        if fields and (reason := self.queue.clean_up(fields, self.id)):
+            self.warn([f"on_failure is delayed until its object can be used: {reason}"])
 
     def _report(self, move: Move | None, outcome: str | None = None) -> None:
         if move is not None:
@@ -530,12 +553,9 @@ class StoredJob:
         """Change the state. After `seconds` in it, call the method `timer`."""
         before = self.place()
         if state in FINISHED and self.is_erased:
-            seconds, timer = 0, "_erase"
-        for number in self.timers:
-            concoord.cancel_later(number)
+            seconds, timer = 0, "_expire"
         self.state, self.changed = state, time.time()
-        self.due = None if seconds is None else self.changed + seconds
-        self.timers = [] if seconds is None else [concoord.call_later(seconds, timer)]
+        self._set_timer(seconds, timer)
         self.order, self.awaited = self._order(), ()
         if state == READY:
             self.lane = self._trust(), False
@@ -550,6 +570,13 @@ class StoredJob:
             while self.waiters:
                 concoord.cancel_later(self.waiters.popitem()[1])
         return before, self.place()
+
+    def _set_timer(self, seconds: float | None, method: str) -> None:
+        """Replace the timers of the present state."""
+        for number in self.timers:
+            concoord.cancel_later(number)
+        self.due = None if seconds is None else time.time() + seconds
+        self.timers = [] if seconds is None else [concoord.call_later(seconds, method)]
 
     def _identity(self) -> str:
         if self.origin is not None:
@@ -586,10 +613,10 @@ class StoredJob:
         stays = (it for it in self.attempts if it["attempt"] >= first)
         return sum(it["outcome"] in (LOST, TIMED_OUT) for it in stays)
 
-    def _advice(self, *, is_any_meant: bool) -> str | None:
-        """Name a failure that `retry` keeps: any, or one of the `culprits`."""
+    def _advice(self, *, only_culprits: bool) -> str | None:
+        """Name a failure that `retry` would keep, and say how to run its step again."""
         for failure in filter(self.steps.is_followed, self.steps.failed()):
-            if is_any_meant or failure.key in self.culprits:
+            if not only_culprits or failure.key in self.culprits:
                 later = repr(self.steps.followed[1]) if failure.tries else "another step"
                 return (
                     f"the failure of {failure.name!r} is final, since {later} has begun after it. "

@@ -64,13 +64,16 @@ def current_clean_up(method: object) -> CleanUp:
 
 def clean_up(fields: tuple[str, str, str, bool], job: str) -> None:
     """Set a timer in the starter that calls its method, unless that object no longer exists."""
-    class_name, name, method, takes_id = fields
+    class_name, name, method, takes_id = present(fields)
     running = running_for("concoord.start_job")
-    cls = running.hosted_class(_renamed.get(class_name, class_name))
-    if cls is None:
-        raise LookupError(f"the cluster has no class {class_name}")
-    args = (job,) if takes_id else ()
-    running.enter(cls, name, lambda: timers.add_timer(running.clock_ms, method, args, {}))
+    if (cls := running.hosted_class(class_name)) is not None:
+        args = (job,) if takes_id else ()
+        running.enter(cls, name, lambda: timers.add_timer(running.clock_ms, method, args, {}))
+
+
+def present(fields: tuple[str, str, str, bool]) -> CleanUp:
+    """Return the stored fields of a `CleanUp`, with the present name of its class."""
+    return CleanUp(_renamed.get(fields[0], fields[0]), *fields[1:])
 
 
 def erase_self() -> None:

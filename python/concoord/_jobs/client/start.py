@@ -68,7 +68,8 @@ def start_job(
     Raises:
         RuntimeError: The running method is not atomic, or the cluster lacks the class `Jobs`. Add
             that class with `concoord upgrade Jobs`.
-        ValueError: A job with this id exists, and belongs to another task.
+        ValueError: A job with this id exists, and belongs to another task. Or that job is not
+            done, and won't call `on_failure`.
         AttributeError: The object lacks the method `on_failure`.
     """
     if on_failure is not _NOT_GIVEN and not rules.current.links_jobs:
