@@ -8,17 +8,20 @@ Each note is a line with a word, the job's id, the name of a step, and the job's
 """
 
 import asyncio
+import contextlib
 import contextvars
+import functools
 import os
 import random
 import sys
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, as_completed
 
 from concoord._client.blocking import finish
 from concoord.proxy.jobs import AsyncJob, Jobs
 
 TRIES = 3
+LEAVES = ["step", "nested", "hurried", "repeated"]
 
 jobs = Jobs(sys.argv[1], name="generated")
 notes = os.open(sys.argv[2], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
@@ -58,6 +61,64 @@ async def together(job, names, depth):
         each.result()
 
 
+async def hurried(job, names):
+    """Run steps at once, and raise the first failure while the other steps still try."""
+    calls = [(it, function_of(job, effect, it)) for it in names]
+    steps = job.step_with(backoff=0), job.step_with(backoff=0.2)
+    if isinstance(job, AsyncJob):
+        await asyncio.gather(*(step(*it) for step, it in zip(steps, calls, strict=True)))
+        return
+    pool = ThreadPoolExecutor()
+    pairs = zip(steps, calls, strict=True)
+    pending = [pool.submit(contextvars.copy_context().run, step, *it) for step, it in pairs]
+    pool.shutdown(wait=False)
+    for each in as_completed(pending):
+        each.result()
+
+
+async def observed(job, name, step_name):
+    """Run a step, and note its outcome under `name`."""
+    try:
+        await done(job.step(step_name, function_of(job, effect, name)))
+    except ConnectionError:
+        note("failed", job, name)
+        raise
+    note("worked", job, name)
+
+
+async def stumbling(job, function):
+    """Call a function that has steps. Then fail in the first try, so that they are replayed."""
+    await done(function())
+    if job.attempt == 1:
+        raise ConnectionError(job.attempt)
+
+
+async def repeated(job, name):
+    """Use the names of a failed step and of its inner step again."""
+    for turn in range(2):
+        inner = function_of(job, observed, f"{name}.{turn}", f"{name}.in")
+        with contextlib.suppress(*[ConnectionError][turn:]):
+            return await done(job.step(name, function_of(job, stumbling, inner)))
+    return None
+
+
+def in_plain_pool(function, *args):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(function, *args).result()
+
+
+def in_threads(job):
+    """Do `main`, and then a step in a pool without context, whose function has such a pool too.
+
+    If the next try of that step begins in the same run, the job is refused.
+    """
+    finish(main(job))
+    rng = random.Random(job.id)
+    inner = functools.partial(in_plain_pool, function_of(job, block, "c.in", 0, ["step"]))
+    step = job.step_with(backoff=rng.choice([0, 0, 0.05]))
+    in_plain_pool(step, "c", function_of(job, stumbling, inner))
+
+
 async def attempt(job, kind, name, depth):
     inner = f"{name}.in"
     match kind:
@@ -65,6 +126,10 @@ async def attempt(job, kind, name, depth):
             await done(job.step(name, function_of(job, effect, name)))
         case "nested":
             await done(job.step(name, job.step, inner, function_of(job, effect, inner)))
+        case "hurried":
+            await done(job.step(name, function_of(job, hurried, [f"{inner}{it}" for it in "ab"])))
+        case "repeated":
+            await repeated(job, name)
         case "together":
             await together(job, [f"{inner}{it}" for it in "ab"], depth)
         case "race":
@@ -79,10 +144,10 @@ async def risky_block(job, path, depth):
     await attempt(job, "step", f"{path}.last", 0)
 
 
-async def block(job, path, depth):
+async def block(job, path, depth, kinds=None):
     """Run statements that depend only on the job's id and on `path`. Undo each that fails."""
     rng = random.Random(f"{job.id} {path}")
-    kinds = ["step", "nested", *["together", "race", "timeout"] * bool(depth)]
+    kinds = kinds or LEAVES + ["together", "race", "timeout"] * 2 * bool(depth)
     for at in range(rng.randint(1, 2)):
         name = f"{path}.{at}"
         try:
@@ -97,9 +162,11 @@ async def block(job, path, depth):
 async def main(job):
     await block(job, "a", 2)
     await block(job, "b", 2)
+    for kind in "hurried", "repeated":
+        await block(job, kind, 0, [kind])
 
 
 options = {"max_attempts": TRIES, "backoff": 0.05}
 jobs.task(name="asyncio", **options)(main)
-jobs.task(name="threads", **options)(lambda job: finish(main(job)))
+jobs.task(name="threads", **options)(in_threads)
 jobs.run_forever(concurrency=4)

@@ -3,6 +3,8 @@
 # ruff: noqa: F811 - fixtures
 
 import asyncio
+import contextlib
+import contextvars
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from unittest.mock import Mock, patch
@@ -64,8 +66,11 @@ def test_steps_in_a_pool_retry_without_an_attempt_of_the_job(jobs, local, backof
     def task(job):
         def step(name):
             if form == "timeout":
-                return job.timeout(name, "9d", job.step, name, functions[name])
+                own = context.copy()
+                return own.run(job.timeout, name, "9d", job.step, name, functions[name])
             return job.step(name, functions[name])
+
+        context = contextvars.copy_context()
 
         with ThreadPoolExecutor(size) as pool:
             return list(pool.map(step, functions)), job.attempt
@@ -187,3 +192,195 @@ def test_next_try_waits_for_the_inner_steps_that_the_failed_try_has_left(jobs):
 
     other, slow = flaky(OSError()), Mock(side_effect=lambda: asyncio.sleep(0.1, "slow"))
     assert (deploy(jobs, task).start().result(), slow.call_count) == (["slow", None], 1)
+
+
+@pytest.fixture
+def pool():
+    with ThreadPoolExecutor() as pool:
+        yield pool
+
+
+def submit(pool, function, *args):
+    return pool.submit(contextvars.copy_context().run, function, *args)
+
+
+async def fail_beside(job, pool, left, first):
+    """Begin `left`, and raise the exception of `first` without waiting for `left`."""
+    if isinstance(job, AsyncJob):
+        await asyncio.gather(left(), first())
+    else:
+        submit(pool, finish, left())
+        await first()
+
+
+@pytest.fixture
+def has_failed(monkeypatch):
+    """Return an event that is set as soon as the function of the step `order` has failed."""
+
+    async def call(self, this_try, function):
+        ending = await original(self, this_try, function)
+        if this_try.step.name == "order":
+            event.set()
+        return ending
+
+    event, original = threading.Event(), run.Run._call
+    monkeypatch.setattr(run.Run, "_call", call)
+    return event
+
+
+def test_step_fails_only_after_its_inner_steps_have_ended(jobs, either, pool, has_failed):
+    calls = []
+
+    async def ship(job):
+        calls.append("ship")
+        await done(wait_until(job, has_failed.is_set))
+        if job.attempt == 1:
+            raise OSError
+
+    async def order(job):
+        async def pack_and_ship():
+            await done(job.step("ship", either(ship), job))
+            await done(job.step("mail", calls.append, "mail"))
+
+        async def pay():
+            await done(wait_until(job, lambda: bool(calls)))
+            await done(job.step_with(attempts=1)("pay", flaky(OSError())))
+
+        await fail_beside(job, pool, pack_and_ship, pay)
+
+    async def task(job):
+        with contextlib.suppress(OSError):
+            await done(job.step("order", either(order), job))
+        await done(job.step("refund", calls.append, "refund"))
+
+    deploy(jobs, either(task)).start().result()
+    assert calls == ["ship", "ship", "refund"]
+
+
+def test_inner_step_makes_no_try_after_its_outer_step_was_cancelled(jobs):
+    async def task(job):
+        async def ship():
+            calls.append("ship")
+            limit.reschedule(0)
+            await asyncio.to_thread(until, lambda: bool(job._run.ledger.failed))
+            raise OSError
+
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(None) as limit:
+                await job.step("order", lambda: asyncio.shield(job.step("ship", ship)))
+        await job.step("refund", calls.append, "refund")
+
+    calls = []
+    deploy(jobs, task).start().result()
+    assert calls == ["ship", "refund"]
+
+
+def test_next_try_of_a_time_out_keeps_the_step_that_was_running(jobs, either, pool):
+    calls = []
+
+    async def pay(job):
+        calls.append("pay")
+        await done(wait_until(job, lambda: check.called))
+        await done((asyncio.sleep if isinstance(job, AsyncJob) else threading.Event().wait)(0.1))
+
+    async def body(job):
+        async def fail_once():
+            await done(wait_until(job, lambda: bool(calls)))
+            check()
+
+        async def pay_step():
+            await done(job.step("pay", either(pay), job))
+
+        await (pay_step() if check.called else fail_beside(job, pool, pay_step, fail_once))
+
+    async def task(job):
+        await done(job.timeout("limit", 600, either(body), job))
+
+    check = flaky(OSError())
+    deploy(jobs, either(task)).start().result()
+    assert calls == ["pay"]
+
+
+def in_plain_pool(function, *args):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(function, *args).result()
+
+
+@pytest.mark.parametrize("has_context", [False, True])
+@pytest.mark.parametrize("backoff", [0, 1])
+def test_next_try_never_ships_what_a_pool_has_refunded(jobs, local, pool, backoff, has_context):
+    ship, refund, rest = flaky(OSError()), flaky(), flaky(OSError())
+
+    def ship_or_refund(job):
+        with contextlib.suppress(OSError):
+            return job.step_with(attempts=1)("ship", ship)
+        return job.step("refund", refund)
+
+    def order(job):
+        if has_context:
+            return submit(pool, ship_or_refund, job).result(), rest()
+        return in_plain_pool(ship_or_refund, job), rest()
+
+    task = deploy(jobs, lambda job: in_plain_pool(job.step, "order", order, job), backoff=backoff)
+    handle = task.start()
+    local.advance(1)
+    assert (ship.call_count, refund.call_count) == (1, 1)
+    if has_context or backoff:
+        assert handle.result() == ("paid", "paid")
+    else:
+        with pytest.raises(JobFailedError, match=r"with the name 'ship'.*copy_context"):
+            handle.result()
+
+
+def test_thread_without_context_can_not_repeat_a_failed_step(jobs):
+    ship = flaky(OSError())
+
+    def twice(job):
+        for _ in range(2):
+            with contextlib.suppress(Exception):
+                job.step("ship", ship)
+
+    handle = deploy(jobs, lambda job: in_plain_pool(twice, job), max_attempts=1).start()
+    with pytest.raises(JobFailedError, match=r"repeats a failed step.*copy_context"):
+        handle.result()
+    assert ship.call_count == 1
+
+
+def test_step_does_not_repeat_the_final_failure_of_a_step_in_its_pool(jobs):
+    order = Mock(side_effect=lambda job: in_plain_pool(job.step, "ship", Mock(side_effect=OSError)))
+    with pytest.raises(JobFailedError, match=r"OSError$"):
+        deploy(jobs, lambda job: job.step("order", order, job)).start().result()
+    assert order.call_count == 1
+
+
+def test_step_is_refused_if_it_may_belong_to_a_time_out_in_another_pool(jobs):
+    ship = flaky()
+
+    def task(job):
+        in_plain_pool(job.timeout, "limit", 60, in_plain_pool, job.step, "ship", ship)
+
+    with pytest.raises(JobFailedError, match=r"asks for 'ship' .*copy_context"):
+        deploy(jobs, task).start().result()
+    assert not ship.called
+
+
+def test_unit_test_skips_a_pause_that_blocks_the_only_thread_of_a_pool(jobs):
+    card = flaky(OSError())
+
+    def task(job):
+        def other():
+            until(lambda: card.called)
+            submit(pool, job.wait_for, "never").result()
+
+        with ThreadPoolExecutor(1) as pool:
+            pay = lambda: submit(pool, job.step, "card", card).result()  # noqa: E731
+            return job.race("r", pay=pay, other=other)
+
+    assert deploy(jobs, task, backoff=0.01).start().result() == ("pay", "paid")
+
+
+def test_unit_test_refuses_a_sleep_in_the_pool_of_a_step(jobs, monkeypatch):
+    monkeypatch.setattr(run, "STUCK_SECONDS", 0)
+    task = deploy(jobs, lambda job: job.step("mail", in_plain_pool, job.sleep, "nap", 0.01))
+    with pytest.raises(JobFailedError, match="Move the wait out of the step"):
+        task.start().result()

@@ -5,6 +5,7 @@
 import asyncio
 import atexit
 import contextlib
+import contextvars
 import email.message
 import io
 import urllib.error
@@ -311,7 +312,7 @@ def test_new_step_waits_for_an_earlier_asyncio_time_out_to_recur(jobs, monkeypat
 
 
 @pytest.mark.parametrize("is_beside", [False, True])
-def test_task_that_ends_without_a_stored_step_gets_a_warning(jobs, is_beside):
+def test_task_that_ends_without_a_stored_step_is_noticed(jobs, local, is_beside):
     async def task(job):
         beside = [job.step("pack", asyncio.sleep, 0.05)] if is_beside else []
         if job.attempt == 1:
@@ -324,8 +325,11 @@ def test_task_that_ends_without_a_stored_step_gets_a_warning(jobs, is_beside):
         await job.step("cancel", int)
 
     handle = deploy(jobs, task).start()
-    handle.result()
-    assert "ended without the stored step 'cancel'" in jobs.show(handle.id)["warnings"][0]
+    local.run()
+    shown = jobs.show(handle.id)
+    # A step that has run beside others may be removed from the code.
+    state, text = ("done", shown["warnings"][0]) if is_beside else ("sleeping", shown["waits_for"])
+    assert (shown["state"], "ended without the stored step 'cancel'" in text) == (state, True)
 
 
 def test_step_that_sleeps_is_called_once(jobs, local, either):
@@ -640,14 +644,16 @@ def test_inner_steps_retry_by_themselves_and_the_next_try_replays_them(
     assert not jobs.show(handle.id)["warnings"]
 
 
-@pytest.mark.parametrize("backoff", [0, 0.05])
-def test_inner_steps_may_run_in_a_pool(jobs, local, backoff):
+@pytest.mark.parametrize(("has_context", "backoff"), [(True, 0), (False, 0.05)])
+def test_inner_steps_may_run_in_a_pool(jobs, local, has_context, backoff):
     parts = {"a": flaky(), "b": flaky(OSError())}
     parse = flaky(ValueError())
 
     def get(job):
         with ThreadPoolExecutor() as pool:
-            return [*pool.map(job.step, parts, parts.values()), parse()]
+            context = contextvars.copy_context if has_context else contextvars.Context
+            pending = [pool.submit(context().run, job.step, *it) for it in parts.items()]
+            return [*(it.result() for it in pending), parse()]
 
     handle = deploy(jobs, lambda job: job.step("get", get, job), backoff=backoff).start()
     local.advance(1)
@@ -703,3 +709,32 @@ def test_child_that_uses_an_id_again_has_the_same_keys_only_if_it_is_the_same_jo
 def test_wrong_retries_are_refused(jobs, options):
     with pytest.raises(JobFailedError, match=next(iter(options))):
         deploy(jobs, lambda job: job.step_with(**options)).start().result()
+
+
+@pytest.mark.parametrize("backoff", [0, 1])
+@pytest.mark.parametrize("has_slept", [False, True])
+@pytest.mark.parametrize("first", ["order", "other order", None])
+def test_inner_step_does_not_get_the_failure_of_an_earlier_use_of_its_name(
+    jobs, local, either, first, has_slept, backoff
+):
+    ship, rest = flaky(OSError()), flaky(ValueError())
+
+    async def order(job):
+        return await done(job.step_with(attempts=1)("ship", ship)), rest()
+
+    async def task(job):
+        with contextlib.suppress(OSError):
+            await done(job.step(first, either(order), job) if first else order(job))
+        if has_slept:
+            await done(job.sleep("nap"))
+        return await done(job.step("order", either(order), job))
+
+    handle = deploy(jobs, either(task), backoff=backoff).start()
+    local.advance(1)
+    assert (handle.result(), ship.call_count) == (("paid", "paid"), 2)
+
+
+def test_step_has_the_options_of_its_task_that_it_does_not_change(jobs):
+    card = flaky(*(OSError() for _ in range(4)))
+    task = deploy(jobs, lambda job: job.step_with(backoff=0)("card", card), max_attempts=5)
+    assert task.start().result() == "paid"

@@ -2,6 +2,8 @@
 
 # ruff: noqa: F811 - fixtures
 
+import asyncio
+
 import pytest
 from support.local_tasks import deploy, flaky, jobs, local  # noqa: F401
 
@@ -84,3 +86,20 @@ def test_retry_takes_an_old_failure_for_one_that_a_step_has_followed(jobs, local
     with pytest.raises(RefusedError, match="failed_steps=True"):
         handle.retry()
     assert (handle.retry(failed_steps=True), handle.result()) == (True, 0)
+
+
+def test_steps_that_pause_together_both_try_again(jobs, local):
+    async def both(job):
+        step = job.step_with(attempts=3, backoff=0)
+        return await asyncio.gather(step("a", int), step("b", int))
+
+    task = deploy(jobs, both)
+    handle = task.start()
+    (taken,) = jobs._call("take", "old", {"task": task.offer()}, 1, 0)
+    held, error = (handle.id, taken["token"]), failures.dump(OSError())
+    steps = [(it, "failure", error, at, 0, True, None, 0, "an error") for at, it in enumerate("ab")]
+    jobs._call("store", *held, steps, [])
+    pauses = Wait("a (pause 0)", "sleep", 1), Wait("b (pause 1)", "sleep", 9)
+    jobs._call("poll", *held, list(map(tuple, pauses)), 2, True)
+    local.advance(2)
+    assert handle.result() == [0, 0]

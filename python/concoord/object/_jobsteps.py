@@ -90,11 +90,11 @@ class Steps:
             if step.number > self.followed[0]:
                 self.followed = step.number, step.name
             return
-        if step.failed_try is not None and (old := self.get(step.key)) and old.number > step.number:
+        if step.nth is not None and (old := self.get(step.key)) and old.number > step.number:
             return
         if step.name in self.waits:
             self._drop_wait(step.name)
-        if step.failed_try is not None:
+        if step.nth is not None:
             self.discard(step.key)
             self.failures += 1
         elif step.name in self.outcomes:
@@ -114,7 +114,7 @@ class Steps:
         if step := self.get(key):
             del self.outcomes[key]
             self.size -= _size(step)
-            self.failures -= step.failed_try is not None
+            self.failures -= step.nth is not None
         return step
 
     def last_attempt(self) -> int:
@@ -123,7 +123,7 @@ class Steps:
 
     def failed(self) -> list[Step]:
         """Return the failures and the failed tries of the steps that have not succeeded later."""
-        steps = (it for it in self.all() if it.failed_try is not None and not it.is_given_up)
+        steps = (it for it in self.all() if it.nth is not None and not it.is_given_up)
         return [it for it in steps if it.name not in self.outcomes]
 
     def is_followed(self, failure: Step) -> bool:
@@ -224,7 +224,7 @@ class Steps:
         rows = {}
         for ended, its_attempt, *fields in self.outcomes.values():
             step = Step(*fields)
-            text = preview(step.result) if step.failed_try is None else step.note
+            text = preview(step.result) if step.nth is None else step.note
             row = step.name, step.kind, ended - step.seconds, ended, its_attempt, text
             rows[step.number, step.name] = row
         waits = self.waits.items()
@@ -256,6 +256,7 @@ class Steps:
 
 def _size(step: Step) -> int:
     texts = step.name + (step.former_name or "") + (step.note or "")
+    texts += step.outer[0] if step.outer else ""
     return STEP_BYTES + len(texts.encode()) + len(step.result or b"")
 
 

@@ -115,17 +115,19 @@ class Step(NamedTuple):
     is_optional: bool = False
     """Whether a run may begin a new step before it has asked for this one."""
     former_name: str | None = None
-    failed_try: int | None = None
-    """How often the task had used this name before, as it may after a failure."""
+    nth: int | None = None
+    """How often the task had used this name before, as it may after a failure. None in a result."""
     note: str | None = None
     """The text of a failure, or the name of a signal."""
     tries: int = 0
     """How many tries of a step have failed. It is 0 in the failures of releases 2.2 to 2.4."""
+    outer: tuple[str, int] | None = None
+    """For the failure of an inner step: the name and the `nth` of its outer step."""
 
     @property
     def key(self) -> StepKey:
         """What no other outcome of the job has."""
-        return self.name if self.failed_try is None else (self.name, self.failed_try)
+        return self.name if self.nth is None else (self.name, self.nth)
 
     @property
     def is_given_up(self) -> bool:
@@ -137,9 +139,13 @@ class Step(NamedTuple):
         _check_names(self.name, self.former_name)
         check_number("number", self.number, 0, 1 << 53)
         check_number("seconds", self.seconds)
-        if self.failed_try is not None:
-            check_number("failed_try", self.failed_try, 0, 1 << 53)
+        if self.nth is not None:
+            check_number("nth", self.nth, 0, 1 << 53)
             check_number("tries", self.tries, 0, 1 << 53)
+        if self.outer is not None:
+            name, nth = self.outer
+            check_name("the name of a step", name)
+            check_number("nth", nth, 0, 1 << 53)
         if self.kind not in (STEP, CHILDREN, FAILURE, CANCELLATION, RETRY, BEGINNING):
             raise ValueError(f"{self.kind!r:.100} is no kind of step")
         if type(self.result) is not bytes or type(self.is_optional) is not bool:

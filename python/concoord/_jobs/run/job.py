@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar, overload
 from concoord._base.duration import Duration, to_seconds
 from concoord._client.blocking import finish
 from concoord._jobs.run import branches, races
-from concoord._jobs.run.retries import Retries
 from concoord.object._jobterms import ANY_SIGNAL, SIGNAL, SLEEP, Wait, check_name, check_number
 
 if TYPE_CHECKING:
@@ -109,11 +108,11 @@ class BaseJob:
         function: Any,
         args: Any,
         kwargs: dict[str, Any],
-        retries: Retries | None = None,
+        options: dict[str, Any] | None = None,
     ) -> Pending:
         former_name = kwargs.pop("former_name", None)
         call = functools.partial(function, *args, **kwargs)
-        return self._run.step(name, former_name, call, retries)
+        return self._run.step(name, former_name, call, options)
 
     def _timeout(
         self, name: str, seconds: Duration, function: Any, args: Any, kwargs: dict[str, Any]
@@ -208,7 +207,11 @@ class Job(BaseJob):
         return _unpack(finish(self._step(name, function, args, kwargs)))
 
     def step_with(
-        self, *, attempts: int = 3, backoff: Duration = 1, max_backoff: Duration = 3600
+        self,
+        *,
+        attempts: int | None = None,
+        backoff: Duration | None = None,
+        max_backoff: Duration | None = None,
     ) -> _Step:
         """Return a variant of `Job.step` that has its own rule for retries.
 
@@ -219,7 +222,8 @@ class Job(BaseJob):
         ...     total.start([3, 4]).result()
         7
 
-        With `attempts=1`, the task sees the first exception of the function at once.
+        With `attempts=1`, the task sees the first exception of the function at once. For an option
+        that you leave out, the step has the value of its task.
 
         Args:
             attempts: How often the step calls its function at most.
@@ -230,10 +234,10 @@ class Job(BaseJob):
         Returns:
             A function with the parameters of `Job.step`.
         """
-        retries = _retries(attempts, backoff, max_backoff)
+        options = _step_options(attempts, backoff, max_backoff)
 
         def step(name: str, function: Any, /, *args: Any, **kwargs: Any) -> Any:
-            return _unpack(finish(self._step(name, function, args, kwargs, retries)))
+            return _unpack(finish(self._step(name, function, args, kwargs, options)))
 
         return step
 
@@ -492,13 +496,17 @@ class AsyncJob(BaseJob):
         return _unpack(await self._step(name, function, args, kwargs))
 
     def step_with(
-        self, *, attempts: int = 3, backoff: Duration = 1, max_backoff: Duration = 3600
+        self,
+        *,
+        attempts: int | None = None,
+        backoff: Duration | None = None,
+        max_backoff: Duration | None = None,
     ) -> _AsyncStep:
         """Return a `step` with other retries, as `Job.step_with` does. Await that step."""
-        retries = _retries(attempts, backoff, max_backoff)
+        options = _step_options(attempts, backoff, max_backoff)
 
         async def step(name: str, function: Any, /, *args: Any, **kwargs: Any) -> Any:
-            return _unpack(await self._step(name, function, args, kwargs, retries))
+            return _unpack(await self._step(name, function, args, kwargs, options))
 
         return step
 
@@ -574,14 +582,19 @@ def _unpack(ending: Ending) -> Any:
     return value
 
 
-def _retries(attempts: int, backoff: Duration, max_backoff: Duration) -> Retries:
-    retries = Retries(
-        attempts, to_seconds("backoff", backoff), to_seconds("max_backoff", max_backoff)
-    )
-    check_number("attempts", retries.attempts, 1, 10**9)
-    check_number("backoff", retries.backoff)
-    check_number("max_backoff", retries.max_backoff)
-    return retries
+def _step_options(
+    attempts: int | None, backoff: Duration | None, max_backoff: Duration | None
+) -> dict[str, Any]:
+    """Check the options of `step_with`, and return those that were given."""
+    options: dict[str, Any] = {}
+    if attempts is not None:
+        check_number("attempts", attempts, 1, 10**9)
+        options["attempts"] = attempts
+    for name, duration in ("backoff", backoff), ("max_backoff", max_backoff):
+        if duration is not None:
+            options[name] = to_seconds(name, duration)
+            check_number(name, options[name])
+    return options
 
 
 def _seconds(name: str, duration: Duration, units: dict[str, float]) -> float:

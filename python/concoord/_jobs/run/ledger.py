@@ -7,6 +7,10 @@ failure of the last try is its outcome. After a failure, the task may use the st
 Results and failures are stored before the task sees them. A cancellation can't wait for that, so it
 stays *unsent* until the next call to the queue, which comes before the next step begins.
 
+The failures of one name are numbered by `Ask.nth`, and each run must give an ask the same number.
+A run that replays an outer step does not ask for its inner steps. So a failure names its outer
+step, and later asks pass over that failure once the outer step has an outcome.
+
 The ledger also notices when a run skips a stored step: see `Ledger.unused`. For that, the `note` of
 a stored result has a *mark*, which says whether the step was inside or beside other steps.
 """
@@ -55,6 +59,10 @@ INNER = "inner"
 """The mark of a result whose step was asked for by the function of another step."""
 
 
+class UnclearNameError(Exception):
+    """A name is used twice, and at least once by a thread without the task's context."""
+
+
 @dataclasses.dataclass(eq=False)
 class Ask:
     """One call of `job.step`, `job.sleep` or a similar method."""
@@ -68,7 +76,8 @@ class Ask:
     lacks_context: bool
     """Whether the asking thread lacks the task's context variables, as the threads of a pool do.
 
-    It is then unknown whether this is an inner step.
+    Nothing tells which code has started such a thread. So the step counts as a step of the task
+    itself, and no other ask may have its name.
     """
     asked: int
     """When the task asked. This is a tick of the ledger's logical clock."""
@@ -82,8 +91,8 @@ class Ask:
     """How many tries the step has."""
     tries: int = 0
     """How many tries have failed, or were cut off by the loss of a worker."""
-    is_resumed: bool = False
-    """Whether a try has failed, so that the next try is no decision of the task."""
+    is_retrying: bool = False
+    """Whether a try has failed. The next try begins by itself, so it reacts to no other step."""
     started: float = dataclasses.field(default_factory=time.monotonic)
     outcome: Step | None = None
     is_new: bool = False
@@ -117,12 +126,19 @@ class Ask:
         A wait that has timed out has not failed, although it raises `TimeoutError`.
         """
         outcome = self.outcome
-        return self.error is not None and (outcome is None or outcome.failed_try is not None)
+        return self.error is not None and (outcome is None or outcome.nth is not None)
 
     @property
     def is_cancelled(self) -> bool:
         """Whether the outcome is a cancellation."""
         return self.outcome is not None and self.outcome.kind == CANCELLATION
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether its race is over, or a step that encloses it was cancelled."""
+        if self.branch and self.branch.has_lost:
+            return True
+        return self.within is not None and (self.within.is_cancelled or self.within.is_abandoned)
 
     def is_inside(self, step: Ask) -> bool:
         """Return whether this is known to be an inner step of a step or a race, at any depth."""
@@ -145,7 +161,8 @@ class Ledger:
         self._outcomes: dict[StepKey, Step] = {}
         self._retried: dict[tuple[str, int], int] = {}
         """How many tries have failed, for each step that has had no final failure."""
-        self._latest: dict[str, Ask] = {}
+        self._holders: dict[str, list[Ask]] = {}
+        """The asks that have used each name, in their order."""
         self._ticks = itertools.count()
         """A logical clock. It advances whenever a step is asked for, begins a try, or ends."""
         self._last_asked = self._followed = self._last_beginning = -1
@@ -190,20 +207,27 @@ class Ledger:
         new = Ask(name, kind, former_name, branch, within, lacks_context, asked=tick, began=tick)
         for each in new.names:
             check_name("the name of a step", each)
-            if (last := self._holder_of(each)) and not last.has_failed:
+            last = self._holder_of(each)
+            if last and (last.lacks_context or lacks_context):
+                raise UnclearNameError(each)
+            if last and not last.has_failed:
                 raise self.duplicate(each)
         if last := self._holder_of(name):
             new.nth = last.nth + 1
         self.look_up(new)
-        self._latest.update(dict.fromkeys(new.names, new))
+        for each in new.names:
+            self._holders.setdefault(each, []).append(new)
         self._asks.append(new)
         self.open.add(new)
         return new
 
     def look_up(self, ask: Ask) -> None:
         """Give an ask its stored outcome, or else the number of its earlier tries."""
-        keys: list[StepKey] = [*((it, ask.nth) for it in ask.names), *ask.names]
-        ask.outcome = outcome = next(filter(None, map(self._outcomes.get, keys)), None)
+        outcome = self._outcome_of(ask.names, ask.nth)
+        while outcome and outcome.outer and self._outcome_of(outcome.outer[:1], outcome.outer[1]):
+            ask.nth += 1
+            outcome = self._outcome_of(ask.names, ask.nth)
+        ask.outcome = outcome
         if outcome:
             if outcome.kind not in (ask.kind, FAILURE, CANCELLATION):
                 raise FatalJobError(
@@ -219,7 +243,7 @@ class Ledger:
             # The beginning of a try is not stored. So the first new steps of a run count as the
             # steps that were running when the runs before were cut off.
             ask.tries = failed + self._cut_off
-            ask.is_resumed = ask.has_begun = failed > 0
+            ask.is_retrying = ask.has_begun = failed > 0
         self.unused.pop(ask.name, None)
         self.unresumed.difference_update(ask.names)
 
@@ -237,7 +261,8 @@ class Ledger:
         # another order in a later run. So they are stored as optional, unless they belong to a
         # group of steps that were asked for together.
         overlaps = len(self.open) > 1 or any(it.ended > of.began for it in self.failed[-1:])
-        facts = number, now - of.started, overlaps and of.group is None, of.former_name
+        is_optional = of.within is not None or (overlaps and of.group is None)
+        facts = number, now - of.started, is_optional, of.former_name
         if isinstance(ending, bytes):
             step = Step(of.name, of.kind, ending, *facts, note=self._note(of, overlaps=overlaps))
         elif isinstance(ending, asyncio.CancelledError):
@@ -246,6 +271,8 @@ class Ledger:
         else:
             note = failures.line(ending)
             step = Step(of.name, FAILURE, failures.dump(ending), *facts, of.nth, note, of.tries + 1)
+        if of.within and step.nth is not None:
+            step = step._replace(outer=(of.within.name, of.within.nth))
         of.outcome = self._outcomes[step.key] = step
         of.is_new = True
         self._cut_off = 0
@@ -255,15 +282,13 @@ class Ledger:
     def add_failed_try(self, of: Ask, error: BaseException) -> None:
         """Record that a try has failed, and that another one follows."""
         of.tries += 1
-        of.is_resumed = True
+        of.is_retrying = True
         self._cut_off = 0
         traceback = failures.user_traceback(error).encode()
         seconds = time.monotonic() - of.started
         step = Step(of.name, RETRY, traceback, next(self.numbers), seconds, True, of.former_name)
         self._retried[of.name, of.nth] = of.tries
-        self.unsent.append(
-            step._replace(failed_try=of.nth, note=failures.line(error), tries=of.tries)
-        )
+        self.unsent.append(step._replace(nth=of.nth, note=failures.line(error), tries=of.tries))
 
     def begin_work(self, of: Ask) -> None:
         """Note that a try or a wait begins. Earlier cancellations have reached their steps by now.
@@ -272,7 +297,7 @@ class Ledger:
         that failure.
         """
         of.began = next(self._ticks)
-        if of.is_resumed or of.is_deadline:
+        if of.is_retrying or of.is_deadline:
             return
         self._last_beginning = of.began
         # After `cancel()`, the task may ask for a step before the cancellation has arrived.
@@ -289,7 +314,7 @@ class Ledger:
         Return None if another open ask has already begun, because the two were not made together.
         """
         others = [it for it in list(self.open) if it is not new]
-        if new.is_resumed or any(it.has_begun or it.began > it.asked for it in others):
+        if new.is_retrying or any(it.has_begun or it.began > it.asked for it in others):
             return None
         return next((it.group for it in others if it.group), f"{self.last_stored}.{new.asked}")
 
@@ -315,10 +340,8 @@ class Ledger:
         return [it for it in list(self._asks) if it.outcome and id(it.error) in causes]
 
     def parts_of(self, step: Ask) -> list[Ask]:
-        """Return the asks that the latest try of a step has made, or may have made in a pool."""
-        later = (it for it in list(self._asks) if it.asked > step.began)
-        may_have_pool = not step.lacks_context
-        return [it for it in later if it.is_inside(step) or (it.lacks_context and may_have_pool)]
+        """Return the inner steps of the latest try of a step, at any depth."""
+        return [it for it in list(self._asks) if it.asked > step.began and it.is_inside(step)]
 
     def is_unanswered(self, ask: Ask) -> bool:
         """Return whether an ask has ended in this run, and no step has begun since."""
@@ -337,14 +360,14 @@ class Ledger:
         self._retried.pop((name, nth), None)
         self.given_up.add(name)
         number = next(self.numbers)
-        step = Step(name, CANCELLATION, b"0", number, is_optional=True, failed_try=nth)
+        step = Step(name, CANCELLATION, b"0", number, is_optional=True, nth=nth)
         self.unsent.append(step._replace(note=RACE_OVER))
 
-    def free_names(self, parts: list[Ask]) -> None:
-        """Let the next try of a step ask for these inner steps again, which replays them."""
-        for each in parts:
-            for name in each.names if each not in self.open else ():
-                self._latest.pop(name, None)
+    def free_names(self, step: Ask) -> None:
+        """Let the next try of a step ask for its inner steps again, which replays them."""
+        for each in self.parts_of(step):
+            for name in each.names:
+                self._holders[name] = [it for it in self._holders[name] if it is not each]
 
     def end(self, of: Ask, error: BaseException | None) -> None:
         """Note that the task now gets the result or the exception of an ask."""
@@ -358,8 +381,13 @@ class Ledger:
 
     def _holder_of(self, name: str) -> Ask | None:
         """Return the latest ask with a name. The next try of a time-out gets all its names anew."""
-        last = self._latest.get(name)
-        return None if last is None or (last.branch and last.branch.has_lost) else last
+        holders = reversed(self._holders.get(name, ()))
+        return next((it for it in holders if not (it.branch and it.branch.has_lost)), None)
+
+    def _outcome_of(self, names: tuple[str, ...], nth: int) -> Step | None:
+        """Return the failure of that use of a name, or else the result of the name."""
+        keys: list[StepKey] = [*((it, nth) for it in names), *names]
+        return next(filter(None, map(self._outcomes.get, keys)), None)
 
     def _note(self, of: Ask, *, overlaps: bool) -> str | None:
         if of.within:
@@ -376,7 +404,7 @@ class Ledger:
             self.given_up.add(step.name)
             return
         if step.kind == RETRY:
-            self._retried[step.name, step.failed_try or 0] = step.tries
+            self._retried[step.name, step.nth or 0] = step.tries
             return
         self.stored.append(step)
         if (mark := _mark_of(step)).label == BESIDE:

@@ -33,8 +33,8 @@ class Losers:
 
     @property
     def are_working(self) -> bool:
-        """Whether a loser still has a running step, or a cancelled step a running thread."""
-        if any(it.branch.has_lost for it in self.steps.copy() if it.branch):
+        """Whether a loser or a cancelled step still has a running step, or a running thread."""
+        if any(it.is_abandoned for it in self.steps.copy()):
             return True
         return not all(it.done() for it in self._futures)
 

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any
 from concoord._client.blocking import finish
 from concoord._jobs.run import branches, step_threads
 from concoord._jobs.run.branches import Branch, Ending, Race, Win
-from concoord._jobs.run.run import CHECK_SECONDS, POLL_SECONDS, Run
+from concoord._jobs.run.run import CHECK_SECONDS, POLL_SECONDS, Run, current
 from concoord._jobs.values import encoded_result
 from concoord._jobs.worker import django_connections
 from concoord.exception import FatalJobError, JobInterrupted
@@ -105,9 +105,7 @@ class _Contest:
         run.races[step] = own
         try:
             await (
-                self._in_loop(own, entries)
-                if run.is_in_loop
-                else self._in_threads(step, own, entries)
+                self._in_loop(own, entries) if run.is_in_loop else self._in_threads(own, entries)
             )
             await run.check()
             ending = self._ending(step, own)
@@ -144,6 +142,7 @@ class _Contest:
 
     async def _in_loop(self, own: Race, entries: dict[str, Any]) -> None:
         async def follow(branch: Branch, key: str) -> None:
+            current.set(self._run)
             branches.current.set(branch)
             try:
                 with self._threads[key].owning():
@@ -151,27 +150,34 @@ class _Contest:
                     ending = Ending(await result if inspect.isawaitable(result) else result)
             except BaseException as error:
                 ending = Ending(error=error)
+            if key == BODY and isinstance(ending.error, Exception):
+                await self._let_steps_end(branch)
             own.end(Win(key, ending))
 
         tasks = [asyncio.create_task(it) for it in map(follow, own.branches, entries)]
+        self._run.live_branches.update(own.branches)
         try:
             await asyncio.wait(tasks, timeout=self._seconds, return_when=asyncio.FIRST_COMPLETED)
         finally:
             self._close(own)
+            self._run.live_branches.difference_update(own.branches)
             for each in tasks:
                 each.cancel()
         await asyncio.wait(tasks)
 
-    async def _in_threads(self, step: Ask, own: Race, entries: dict[str, Any]) -> None:
+    async def _in_threads(self, own: Race, entries: dict[str, Any]) -> None:
         def follow(branch: Branch, key: str) -> None:
+            current.set(self._run)
             branches.current.set(branch)
             try:
                 with self._threads[key].owning(), step_threads.stoppable():
                     ending = Ending(entries[key]())
             except BaseException as error:
                 ending = Ending(error=error)
+            if key == BODY and isinstance(ending.error, Exception):
+                finish(self._let_steps_end(branch))
             own.end(Win(key, ending))
-            self._run.threaded_branches.discard(branch)
+            self._run.live_branches.discard(branch)
             has_ended.set()
             django_connections.close_all()
 
@@ -179,9 +185,8 @@ class _Contest:
         until = time.monotonic() + (math.inf if self._seconds is None else self._seconds)
         try:
             for branch, key in zip(own.branches, entries, strict=True):
-                # A race in a pool must not keep the other threads of that pool from their steps.
-                if not step.lacks_context and (self._seconds is None or key == BODY):
-                    self._run.threaded_branches.add(branch)
+                if self._seconds is None or key == BODY:
+                    self._run.live_branches.add(branch)
                 context = contextvars.copy_context()
                 work = functools.partial(context.run, follow, branch, key)
                 threading.Thread(target=work, name="concoord-branch", daemon=True).start()
@@ -189,6 +194,17 @@ class _Contest:
                 await self._run.check()
         finally:
             self._close(own)
+
+    async def _let_steps_end(self, body: Branch) -> None:
+        """Wait for the running steps of a time-out whose function has raised an exception.
+
+        The end of the race would drop their results, and the next try would repeat these steps.
+        """
+        run = self._run
+        while not body.has_lost and any(
+            body in it.branch.lineage for it in run.losers.steps.copy() if it.branch
+        ):
+            await run.lease.scheduler.sleep(CHECK_SECONDS)
 
     def _close(self, own: Race) -> None:
         """End the race, and record its losers. If no branch has ended, the deadline wins."""

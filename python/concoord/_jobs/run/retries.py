@@ -38,15 +38,13 @@ def prepare_next(ledger: Ledger, step: Ask, error: BaseException) -> bool:
         return False
     if isinstance(error, KeyboardInterrupt) or failures.is_fatal(error):
         return False
-    parts = ledger.parts_of(step)
     cut_short = [
         it
-        for it in parts
-        if it.is_inside(step)
-        and (it.is_cancelled or (it.has_timed_out and not step.is_race))
-        and ledger.is_unanswered(it)
+        for it in ledger.parts_of(step)
+        if (it.is_cancelled or (it.has_timed_out and not step.is_race)) and ledger.is_unanswered(it)
     ]
-    if any(it in parts and it not in cut_short for it in ledger.culprits(error)):
+    # The function may also have raised the failure of a step that it has handed to a pool.
+    if any(it.asked > step.began and it not in cut_short for it in ledger.culprits(error)):
         return False
     for each in cut_short:
         ledger.give_up(each.name, each.nth)

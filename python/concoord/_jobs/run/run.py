@@ -19,7 +19,7 @@ A step goes through these methods of `Run`:
 1. `begin` reserves the step's name, and looks for a stored outcome.
 2. `perform` replays that outcome. If there is none, the next three methods make one try.
 3. `admit` stores what is still unsent, and checks that the job may go on.
-4. `_call` calls the step's function.
+4. `_call` calls the step's function. If that fails, `work` waits for its inner steps.
 5. `conclude` stores the result or the final failure. After any other failure, it only counts the
    try, and `perform` makes the next one after a pause.
 
@@ -32,16 +32,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import dataclasses
 import hashlib
 import inspect
 import math
+import threading
 import time
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from concoord._client import tracing
 from concoord._jobs.run import branches, failures, old_versions, retries, step_threads
 from concoord._jobs.run.branches import Branch, Ending, Race
-from concoord._jobs.run.ledger import Ask, Ledger
+from concoord._jobs.run.ledger import Ask, Ledger, UnclearNameError
 from concoord._jobs.run.losers import Losers
 from concoord._jobs.run.scheduler import LoopScheduler
 from concoord._jobs.values import encoded_result, read_stored, value_of
@@ -87,10 +89,29 @@ REPLAY_LAG_SECONDS = 2
 LEAD_SECONDS_MAX = 10
 """The longest time that a new step waits for the task to ask for skipped stored steps."""
 
+STUCK_SECONDS = 10
+"""How long `LocalJobs` lets a thread without context wait while a step is running."""
+
+CONTEXT_EXAMPLE = "as in pool.submit(contextvars.copy_context().run, function)"
+
+
+@dataclasses.dataclass
+class _Try:
+    """One call of the function of a step."""
+
+    step: Ask
+    has_failed: bool = False
+
+
 current: contextvars.ContextVar[Run | None] = contextvars.ContextVar("run", default=None)
 """The run to which the calling code belongs. Pools and new threads may not inherit it."""
-_running: contextvars.ContextVar[Ask | None] = contextvars.ContextVar("step", default=None)
-"""The step whose function the calling code is in."""
+_running: contextvars.ContextVar[_Try | None] = contextvars.ContextVar("try", default=None)
+
+
+def _running_step() -> Ask | None:
+    """Return the step whose function the calling code is in."""
+    running = _running.get()
+    return running.step if running else None
 
 
 class Objection(NamedTuple):
@@ -119,8 +140,10 @@ class Run:
         self.objection: Objection | None = None
         self.races: dict[Ask, Race] = {}
         """The races that are under way, by the step that stands for each race."""
-        self.threaded_branches: set[Branch] = set()
-        """The branches whose threads have not ended, and might hand steps to other threads."""
+        self.live_branches: set[Branch] = set()
+        """The branches whose functions have not ended, and might hand steps to other threads."""
+        self._asking = threading.Lock()
+        """Held while a step takes its name, and while a try is marked as failed."""
         self._waited = 0.0
         """About how long the waits of this run have stayed on the worker."""
         self._has_read_ahead = False
@@ -147,19 +170,22 @@ class Run:
 
     @property
     def _may_be_in_step(self) -> bool:
-        """Whether the caller is in a step's function, or may be in a pool of that function."""
+        """Whether the caller is in a step's function, or may be in a pool of that function.
+
+        This only decides how long a stopping worker goes on, and never which outcome a step has.
+        """
         if self.is_in_step:
             return True
         return self._lacks_context and not all(it.lacks_context for it in list(self._working))
 
     def attempt(self) -> int:
         """Return the number of the running try. Outside of steps, return that of the attempt."""
-        step = _running.get()
+        step = _running_step()
         return step.tries + 1 if step else int(self.lease.taken["attempt"])
 
     def step_key(self) -> str:
         """Return the idempotency key of the running step. A renamed step keeps its key."""
-        step = _running.get()
+        step = _running_step()
         branch = branches.current.get()
         if step and step.branch is branch:
             name = step.former_name or step.name
@@ -176,16 +202,18 @@ class Run:
         name: str,
         former_name: str | None,
         function: Callable[[], Any],
-        own_retries: Retries | None,
+        options: Mapping[str, Any] | None,
     ) -> Ending:
-        """Perform `job.step`: return the step's stored outcome, or else call the function."""
+        """Perform `job.step`: return the step's stored outcome, or else call the function.
+
+        `options` has the fields of `Retries` that the task has passed to `job.step_with`.
+        """
         step = await self.begin(name, STEP, former_name)
         if step.outcome:
-            attempts = own_retries.attempts if own_retries else 1
-            old_versions.skip_failed_tries(step, attempts, self.ledger.stored, self.ledger.look_up)
-        return await self.perform(
-            step, lambda it: self.work(it, function), own_retries or self.retries
-        )
+            names = self.lease.taken["waits"]
+            old_versions.skip_failed_tries(step, options, names, self.ledger)
+        rule = self.retries._replace(**options) if options else self.retries
+        return await self.perform(step, lambda it: self.work(it, function), rule)
 
     async def wait(self, wait: Wait, *, is_deadline: bool = False) -> Ending:
         """Sleep, or wait for signals."""
@@ -260,8 +288,12 @@ class Run:
 
         The job leaves the worker at its time limit, so that limit also ends this wait.
         """
-        while self.losers.are_working and self.lease.phase is not Phase.LEFT:
-            self._leave_lost_race()
+        await self._wait_while(lambda: self.losers.are_working)
+
+    async def _wait_while(self, is_busy: Callable[[], bool]) -> None:
+        """Wait for other steps of this run, unless the job leaves this worker meanwhile."""
+        while is_busy() and self.lease.phase is not Phase.LEFT:
+            self._leave_if_abandoned()
             await self.lease.scheduler.sleep(CHECK_SECONDS)
 
     @property
@@ -305,8 +337,23 @@ class Run:
         lacks_context = self._lacks_context
         if lacks_context:
             await self._rule_out_races(name)
-        within = _running.get()
-        step = self.ledger.begin(name, kind, former_name, within, lacks_context=lacks_context)
+        running = _running.get()
+        within = running.step if running else None
+        try:
+            with self._asking:
+                # A race that the failed try has begun still runs to its end, like a step.
+                if running and running.has_failed and running.step.branch is branches.current.get():
+                    self._leave(f"the function of the step {running.step.name!r} has failed")
+                step = self.ledger.begin(
+                    name, kind, former_name, within, lacks_context=lacks_context
+                )
+        except UnclearNameError as error:
+            text = (
+                f"the task has two steps with the name {error.args[0]!r}, and one is in a thread "
+                "without the task's context. Give each step its own name. If this is an inner "
+                f"step, or repeats a failed step, give the thread the context, {CONTEXT_EXAMPLE}"
+            )
+            self._decline(Objection(text, is_in_step=True))
         # Only asyncio has groups of steps that are asked for together: each run asks for all steps
         # of one `gather` before any of these steps begins. Threads give no such guarantee.
         if self.is_in_loop:
@@ -319,7 +366,7 @@ class Run:
         Nothing would stop such a thread when its branch loses. Losers get some time to end first.
         """
         for _ in range(math.ceil(REPLAY_LAG_SECONDS / CHECK_SECONDS)):
-            if not (running := list(self.threaded_branches)):
+            if not (running := list(self.live_branches)):
                 return
             if not all(it.has_lost for it in running):
                 break
@@ -327,8 +374,8 @@ class Run:
             await self.lease.scheduler.sleep(CHECK_SECONDS)
         text = (
             f"a thread asks for {name!r} while a function of job.race or job.timeout runs, and may "
-            "belong to that function. Give the thread the context of the code that starts it, as "
-            "in pool.submit(contextvars.copy_context().run, function)"
+            "belong to that function. Give the thread the context of the code that starts it, "
+            f"{CONTEXT_EXAMPLE}"
         )
         self._decline(Objection(text, is_in_step=True))
 
@@ -341,7 +388,7 @@ class Run:
             if stored:
                 error = await self._replay(step, stored)
             while step.outcome is None:
-                if step.is_resumed and rule:
+                if step.is_retrying and rule:
                     await self._pause(step, rule.pause_after(step.tries))
                 error = await produce(step)
             if error is None:
@@ -361,11 +408,7 @@ class Run:
         Leaving would make the function of the outer step run again.
         """
         scheduler = self.lease.scheduler
-        # After an error in `gather`, the other inner steps of the failed try go on.
-        while any(it.is_inside(step) for it in list(self.ledger.open)):
-            await self.check()
-            await scheduler.sleep(CHECK_SECONDS)
-        self.ledger.free_names(self.ledger.parts_of(step))
+        self.ledger.free_names(step)
         if step.within is None and seconds:
             await self._wait(step, Wait(step.name, PAUSE, seconds))
             return
@@ -400,7 +443,7 @@ class Run:
                 # already stored.
                 if self.lease.phase >= Phase.INTERRUPTED or self.ledger.last_end != last_end:
                     raise
-                self._leave_lost_race()
+                self._leave_if_abandoned()
                 step.is_late = True
         return None
 
@@ -438,8 +481,17 @@ class Run:
         try:
             await self.admit(step)
             self._working.add(step)
-            ending = await self._call(step, function)
-            self._leave_lost_race()
+            this_try = _Try(step)
+            ending = await self._call(this_try, function)
+            if not isinstance(ending, bytes):
+                # After an error in `gather`, the other inner steps go on. They must end before the
+                # task can react to the failure, and before the next try asks for them again.
+                with self._asking:
+                    this_try.has_failed = True
+                await self._wait_while(
+                    lambda: any(it.is_inside(step) for it in {*self.ledger.open})
+                )
+            self._leave_if_abandoned()
             return await self.conclude(step, ending, {})
         finally:
             self._working.discard(step)
@@ -507,8 +559,9 @@ class Run:
             self._waiting.pop(each, None)
         return left
 
-    async def _call(self, step: Ask, function: Callable[[], Any]) -> bytes | BaseException:
-        outer = _running.set(step)
+    async def _call(self, this_try: _Try, function: Callable[[], Any]) -> bytes | BaseException:
+        step = this_try.step
+        outer, outer_run = _running.set(this_try), current.set(self)
         started = time.monotonic()
         try:
             with tracing.span(f"step {step.name}", "INTERNAL"):
@@ -526,16 +579,18 @@ class Run:
             return error
         finally:
             _running.reset(outer)
+            current.reset(outer_run)
 
     async def _wait(
         self, step: Ask, wait: Wait, is_over: Callable[[], Awaitable[bool]] | None = None
     ) -> None:
         """Poll the queue until a sleep or a wait is over, or until the queue suspends the job."""
-        if outer := _running.get():
+        if outer := _running_step():
             self.object_to(
                 f"{wait.name!r} waits inside the step {outer.name!r}, which then runs again"
             )
         self._waiting[step] = wait
+        stuck = 0.0
         try:
             await self._prepare(step)
             pause = min(POLL_SECONDS, (wait.seconds or math.inf) + CHECK_SECONDS)
@@ -547,13 +602,25 @@ class Run:
                     if has_left or self._may_suspend():
                         break
                 else:
-                    # The running step may wait for this one in a pool, and no time would pass.
-                    is_stuck = not self.lease.has_real_time and self._working
-                    if is_stuck and wait.kind == PAUSE and step.lacks_context:
-                        return
+                    # The job can't leave, perhaps because its other code waits for this thread. In
+                    # a unit test, no time passes until the job leaves, so the test would hang.
+                    if not self.lease.has_real_time:
+                        if wait.kind == PAUSE:
+                            return
+                        stuck = stuck + pause if step.lacks_context and self._working else 0
+                        if stuck > STUCK_SECONDS:
+                            self._refuse_stuck(wait)
                 pause = POLL_SECONDS
         finally:
             self._waiting.pop(step, None)
+
+    def _refuse_stuck(self, wait: Wait) -> NoReturn:
+        text = (
+            f"a thread waits for {wait.name!r} while a step runs, and LocalJobs lets no time pass "
+            "until that step ends. Move the wait out of the step's function. If it is not in "
+            f"there, give the thread the task's context, {CONTEXT_EXAMPLE}"
+        )
+        self._decline(Objection(text, is_in_step=True))
 
     async def _poll(self, step: Ask, wait: Wait) -> Step | None:
         scheduler = self.lease.scheduler
@@ -572,7 +639,7 @@ class Run:
         # begins during the call.
         async with self.lease.scheduler.lock:
             may_suspend = self._may_suspend()
-            self._leave_lost_race()
+            self._leave_if_abandoned()
             step.has_begun = True
             others = [it for each, it in list(self._waiting.items()) if each is not step]
             is_optional = len(self.ledger.open) > 1
@@ -630,7 +697,7 @@ class Run:
             step.branch.has_caught_up = True
             while step.branch.race.is_catching_up:
                 await scheduler.sleep(CHECK_SECONDS / 10)
-        self._leave_lost_race()
+        self._leave_if_abandoned()
 
     async def _give_up_lead(self) -> None:
         """Delay a new step while the task has not yet asked for all required stored steps.
@@ -660,7 +727,7 @@ class Run:
 
         While a worker stops, the function of a running step may still perform its inner steps.
         """
-        self._leave_lost_race()
+        self._leave_if_abandoned()
         if self._must_end():
             await self._interrupt()
 
@@ -668,9 +735,14 @@ class Run:
         limit = Phase.LEFT if self._may_be_in_step and not self.objection else Phase.INTERRUPTED
         return self.lease.phase >= limit
 
-    def _leave_lost_race(self) -> None:
-        if branches.has_lost():
-            raise asyncio.CancelledError if self.is_in_loop else JobInterrupted(RACE_OVER)
+    def _leave_if_abandoned(self) -> None:
+        """Interrupt the caller if its race is over, or if its step was cancelled."""
+        step = _running_step()
+        if branches.has_lost() or (step and (step.is_cancelled or step.is_abandoned)):
+            self._leave(RACE_OVER)
+
+    def _leave(self, reason: str) -> NoReturn:
+        raise asyncio.CancelledError if self.is_in_loop else JobInterrupted(reason)
 
     async def _interrupt(self) -> NoReturn:
         scheduler = self.lease.scheduler
