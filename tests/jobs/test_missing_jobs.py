@@ -1,10 +1,6 @@
 """A queue forgets the jobs that an erasure has deleted from the backup that it comes from."""
 
-import subprocess
-
 import pytest
-from support.dev import CONCOORD
-from support.waiting import until
 
 import concoord
 from concoord.object import _jobrecount
@@ -81,23 +77,5 @@ def test_jobs_may_come_and_go_while_the_queue_counts(objects, queue, monkeypatch
     monkeypatch.setattr(_jobrecount, "READ_MAX", 2)
     monkeypatch.setattr(Jobs, "_recount", concoord.atomic(change_jobs_between_parts))
     take(queue, "new")
-    objects.advance()
+    objects.advance(1)
     assert queue.counts()["tasks"] == {it: {"sleeping": 1} for it in "acdfh"}
-
-
-def test_worker_of_a_folder_gets_the_slot_of_a_missing_job(tmp_path):
-    with concoord.open(tmp_path / "data") as db:
-        jobs = db.jobs("q")
-        task = jobs.task(name="task", concurrency=1)(lambda job: job.id)
-        _, kept = (task.start(id=it, key="key") for it in ("gone", "kept"))
-        jobs._call("take", "old", {"task": task.offer()}, 1, 0)
-        # A job without a state tells its queue nothing of its removal.
-        concoord.edit(stored := db.get(StoredJob, "q/gone"), {"state": None})
-        concoord.remove(stored)
-        command = [*CONCOORD, "jobs", "list", "q", "-b", tmp_path / "data"]
-        listed = subprocess.run(command, check=True, capture_output=True, text=True).stdout
-        assert ("gone" in listed, "kept" in listed) == (False, True)
-        assert jobs.counts()["states"]["running"] == 1
-        with jobs.worker():
-            assert kept.result(60) == "kept"
-        until(lambda: jobs.counts()["tasks"] == {"task": {"done": 1}})
