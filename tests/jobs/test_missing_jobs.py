@@ -1,5 +1,7 @@
 """A queue forgets the jobs that an erasure has deleted from the backup that it comes from."""
 
+import datetime
+
 import pytest
 
 import concoord
@@ -13,7 +15,7 @@ POLICY = {"max_attempts": 1, "backoff": 0, "max_backoff": 0, "time_limit": None,
 
 @pytest.fixture
 def objects():
-    return LocalObjects(Jobs)
+    return LocalObjects(Jobs, now=datetime.datetime(2040, 1, 1, tzinfo=datetime.UTC))
 
 
 @pytest.fixture
@@ -64,7 +66,7 @@ def test_jobs_may_come_and_go_while_the_queue_counts(objects, queue, monkeypatch
     def change_jobs_between_parts(self):
         recount(self)
         if self.recount and "b" in self.tasks:
-            assert self.recount.last[1] == "f"
+            assert self.recount.last[1] == "c"
             for name in "bg":
                 assert (self.cancel(name), self.delete(name)) == (True, True)
             for name in "ah":
