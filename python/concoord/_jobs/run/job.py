@@ -223,7 +223,7 @@ class Job(BaseJob):
         7
 
         With `attempts=1`, the task sees the first exception of the function at once. For an option
-        that you leave out, the step has the value of its task.
+        that you leave out, the step has the value of its task, but at least 3 `attempts`.
 
         Args:
             attempts: How often the step calls its function at most.

@@ -7,12 +7,17 @@ failure of an inner step would only come again, and is final for the outer step,
 from __future__ import annotations
 
 import random
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._jobs.run import failures
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from concoord._jobs.run.ledger import Ask, Ledger
+
+ATTEMPTS_MIN = 3
+"""The least default of `job.step_with`, which so retries even in a task that has one attempt."""
 
 
 class Retries(NamedTuple):
@@ -21,6 +26,10 @@ class Retries(NamedTuple):
     attempts: int
     backoff: float
     max_backoff: float
+
+    def changed(self, options: Mapping[str, Any]) -> Retries:
+        """Return the retries of a step of this task, given the options of `job.step_with`."""
+        return self._replace(attempts=max(self.attempts, ATTEMPTS_MIN))._replace(**options)
 
     def pause_after(self, tries: int) -> float:
         """Return the seconds to wait after so many failed tries."""

@@ -212,7 +212,7 @@ class Run:
         if step.outcome:
             names = self.lease.taken["waits"]
             old_versions.skip_failed_tries(step, options, names, self.ledger)
-        rule = self.retries._replace(**options) if options else self.retries
+        rule = self.retries if options is None else self.retries.changed(options)
         return await self.perform(step, lambda it: self.work(it, function), rule)
 
     async def wait(self, wait: Wait, *, is_deadline: bool = False) -> Ending:
