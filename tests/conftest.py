@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import os
+import uuid
 from typing import TYPE_CHECKING
 
 import pytest
@@ -102,9 +103,18 @@ def _hidden_programs(first_in_path: Path) -> None:
 
 @pytest.fixture(scope="session", autouse=True)
 def _own_keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """Use neither the key file of the user nor that of another process of pytest-xdist."""
+    """Use neither the files of the user nor those of another process of pytest-xdist."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.mktemp("config")))
+        patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state")))
+        yield
+
+
+@pytest.fixture(autouse=True)
+def _own_default_folders(_own_keys: None) -> Iterator[None]:
+    """Keep a replica from continuing with the default data folder of another test."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_STATE_HOME", f"{os.environ['XDG_STATE_HOME']}/{uuid.uuid4().hex}")
         yield
 
 

@@ -60,6 +60,7 @@ _CLOCK = "clock"
 
 _HOSTS = itertools.count()
 _POLL_SECONDS = 0.05
+_STORAGE_OPTIONS = ("-w", "--writetodisk", "--data-dir", "--in-memory")
 """The interval at which `leader` asks the replicas."""
 
 
@@ -151,6 +152,8 @@ class Replica:
             command += ["--peer-death", "none"]
         if cluster.durable:
             command += ["-w", "--data-dir", str(self._data)]
+        elif not any(os.fsdecode(it).startswith(_STORAGE_OPTIONS) for it in cluster.options):
+            command.append("--in-memory")
         return [*command, "-b", ",".join(others)] if others else command
 
     def _await_serving(self) -> None:

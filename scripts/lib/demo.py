@@ -34,7 +34,7 @@ class Replica:
 
     def __init__(self, stack: ExitStack, log: Path, *options: str) -> None:
         """Start the replica, and wait until it serves."""
-        command = ["replica", "-o", "savings.Account", "-a", "127.0.0.1", *options]
+        command = ["replica", "-o", "savings.Account", "-a", "127.0.0.1", "--in-memory", *options]
         print(f"$ concoord {' '.join(command)}", flush=True)
         stderr = stack.enter_context(log.open("w"))
         self.process = subprocess.Popen(

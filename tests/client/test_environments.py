@@ -54,7 +54,7 @@ def test_program_with_a_subinterpreter_ends(cluster, end):
 @pytest.mark.skipif(not PERSONALITY, reason="the number of the system call is not known")
 def test_replica_warns_if_a_sandbox_makes_the_order_of_sets_differ(cluster, tmp_path):
     (tmp_path / "shop.py").write_text("class Shop: ...")
-    words = "replica", "-o", "shop.Shop", "-a", cluster.host
+    words = "replica", "-o", "shop.Shop", "-a", cluster.host, "--in-memory"
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
     command = [sys.executable, "-c", IN_SANDBOX, PERSONALITY, *words]
     with subprocess.Popen(command, cwd=tmp_path, **pipes) as replica:

@@ -186,7 +186,7 @@ def test_name_with_several_addresses_founds_no_cluster(pods: Pods) -> None:
     for pod in "abc":
         pods.create(pod)
     for pod in "abc":
-        pods.start(pod, f"{REPLICA} -a $IP -b {pods.domain}:14000")
+        pods.start(pod, f"{REPLICA} --in-memory -a $IP -b {pods.domain}:14000")
     line = f"sleep 7; concoord snapshot save backup -b {pods.domain}:14000 || true"
     assert pods.machine.run("ann", line).count("is joining") == 3
 
@@ -303,7 +303,7 @@ def test_replica_starts_no_empty_cluster_because_its_port_is_in_use(pods: Pods) 
     assert "connected." in replica.stdout.readline()
     machine.run("ann", "kill $(cat pid)")
     replica.wait()
-    assert machine.spawn("ann", f"concoord {REPLICA} -a 127.0.0.1").stdout.readline()
+    assert machine.spawn("ann", f"concoord {REPLICA} -a 127.0.0.1 --in-memory").stdout.readline()
     assert "port 14000 is in use" in machine.run("ann", f"! {durable} 2>&1")
 
 

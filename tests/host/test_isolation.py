@@ -48,7 +48,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @contextlib.contextmanager
 def worker_process(**options):
     """Start a replica, and yield the folder of its worker in /proc."""
-    command = [PROGRAM, "replica", "-o", "probe.Probe", "-a", "127.0.0.1"]
+    command = [PROGRAM, "replica", "-o", "probe.Probe", "-a", "127.0.0.1", "--in-memory"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, **options) as replica:
         try:
             line = replica.stdout.readline()

@@ -185,7 +185,7 @@ def test_replica_without_a_data_folder_does_not_push_a_cluster_over_its_quota(re
     for name in range(60):
         replicas.hoard(name).add(BLOB)
     replicas.until(lambda: replicas.quota()["stored"]["used"] > 2 * MIB)
-    joined = replicas.run("replica", "-a", replicas.host, "-b", replicas.bootstrap)
+    joined = replicas.run("replica", "--in-memory", "-a", replicas.host, "-b", replicas.bootstrap)
     assert joined.returncode
     assert "start the replica with -w" in joined.stderr
     replicas.hoard("new").add(1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import http.client
 import itertools
 import json
@@ -33,6 +34,7 @@ PATIENCE_SECONDS = 120
 START_SECONDS = 600
 
 _HOSTS = itertools.cycle(range(2, 255))
+_STORAGE_OPTIONS = ("-w", "--data-dir", "--in-memory")
 
 SKIP_IN_SILENCE = "skip_during_silence"
 
@@ -53,6 +55,9 @@ class Cluster(contextlib.ExitStack):
 
     checks_classes = True
     """Whether first starts and upgrades run `concoord check`, which costs a start of Python."""
+
+    defaults_to_memory = True
+    """Whether a replica gets `--in-memory` if no option says where its data is."""
 
     def __init__(
         self,
@@ -114,7 +119,11 @@ class Cluster(contextlib.ExitStack):
         host, port = self.addresses[n].split(":") if n < len(self.addresses) else (self.host, "")
         options = [option.format(n=n, host=host) for option in self.options]
         options += ["-a", host, "-p", port] if port else ["-a", host]
-        process = self.spawn(n, *(program or self.program), *words, *options, folder=folder)
+        program = tuple(map(str, program or self.program))
+        has_place = any(str(it).startswith(_STORAGE_OPTIONS) for it in (*words, *options))
+        if not has_place and self.defaults_to_memory and _knows_in_memory(program):
+            options.append("--in-memory")
+        process = self.spawn(n, *program, *words, *options, folder=folder)
         self.replicas[n : n + 1] = [process]
         self.running.add(n)
         return process
@@ -279,3 +288,12 @@ def request(
         named = {name.replace("_", "-"): value for name, value in headers.items()}
         link.request(method, path, None if body is None else json.dumps(body), named)
         return link.getresponse().read().decode()
+
+
+@functools.cache
+def _knows_in_memory(program: tuple[str, ...]) -> bool:
+    """Return false for a program of 2.x, whose replicas are in memory without an option."""
+    if program[-len(THIS_BUILD) :] == tuple(map(str, THIS_BUILD)):
+        return True
+    shown = subprocess.run([*program, "replica", "--help"], capture_output=True, check=False)
+    return b"--in-memory" in shown.stdout

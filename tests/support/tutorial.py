@@ -15,6 +15,7 @@ import socket
 import struct
 import subprocess
 import sys
+import tempfile
 import time
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection
@@ -31,6 +32,18 @@ REPLICAS = (
 NAME_SERVERS = (
     f"sudo {_REPLICA} -a 127.0.0.1 -n counterdomain.com",
     f"sudo {_REPLICA} -a 127.0.0.1 -b 127.0.0.1:14000 -n counterdomain.com",
+)
+QUERIES = (
+    "dig -t a counterdomain.com",
+    "dig -t srv _concoord._tcp.counterdomain.com",
+    "dig -t txt counterdomain.com",
+    "dig -t ns counterdomain.com",
+    "dig -t txt counterdomain.com @127.0.0.1",
+)
+ROUTE_53 = (
+    "concoord route53id MADEUPID",
+    "concoord route53key made-up-key",
+    f"{_REPLICA} -n counterdomain.com -r",
 )
 
 _CONNECT = """\
@@ -126,4 +139,6 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    # The commands would continue with a data folder of the user, if one has a counter.
+    with tempfile.TemporaryDirectory() as os.environ["XDG_STATE_HOME"]:
+        main()

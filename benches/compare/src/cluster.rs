@@ -144,6 +144,8 @@ async fn concoord(
         }
         if let Some(folder) = folder {
             command.arg("-w").arg("--data-dir").arg(folder.join(format!("n{nth}")));
+        } else {
+            command.arg("--in-memory");
         }
         if let Some(address) = etcd_api.get(nth) {
             command.args(["--etcd", address, "--etcd-anonymous"]);

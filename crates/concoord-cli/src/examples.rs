@@ -20,7 +20,7 @@ pub(crate) const EXAMPLES: &[(&str, &[Example])] = &[
         "concoord replica",
         &[
             (
-                "Create a cluster with the classes of shop.py, and keep its data in memory",
+                "Create a cluster with the classes of shop.py, or start its replica again",
                 "concoord replica -o shop -a 127.0.0.1 -p 14000",
             ),
             (

@@ -8,6 +8,7 @@ use concoord::{Bootstrap, transport};
 use concoord_protocol::limits::FRAME_BYTES_MAX;
 use concoord_protocol::message::{ClientHello, Hello, Welcome, read_message};
 use concoord_protocol::version::{STEPS_FROM_2_X, explain_refusal};
+use concoord_protocol::view::ClusterId;
 use concoord_server::net::connection::{Connection, ReadError, Reader};
 use concoord_server::net::dialer::greet;
 use serde::Serialize;
@@ -23,6 +24,7 @@ use crate::runtime::runtime;
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct ReplicaConnection {
+    pub(crate) cluster: ClusterId,
     /// The class of the cluster's default object.
     pub(crate) class: String,
     connection: Rc<Connection>,
@@ -46,8 +48,8 @@ impl ReplicaConnection {
                 greet(stream, channel, &Hello::Client(ClientHello::default())).await
             }));
             let reason = match greeted {
-                Ok((connection, reader, Welcome::Client { class, .. })) => {
-                    return Ok(Self { class, connection, reader, runtime });
+                Ok((connection, reader, Welcome::Client { cluster, class, .. })) => {
+                    return Ok(Self { cluster, class, connection, reader, runtime });
                 }
                 Ok((.., Welcome::NotYet(reason) | Welcome::Refused(reason))) => {
                     // There is a replica, so the network is not the problem.

@@ -83,7 +83,7 @@ pub use self::events::{
 use self::health::{
     Copies, Health, Lineage, PlannedChange, RecoveryAction, Verdicts, is_worker_full,
 };
-pub use self::log_tail::LogTail;
+pub use self::log_tail::{LogTail, stored_class_names};
 use self::membership::{Membership, SilentMembers};
 use self::peers::Peers;
 use self::requests::{Capacity, QueueProgress, Requests};
@@ -141,6 +141,13 @@ impl Replica {
     #[must_use]
     pub fn joining(mut self) -> Self {
         self.base.set_phase(Phase::Joining);
+        self
+    }
+
+    /// Makes the replica refuse its clients all objects but counters, and all upgrades.
+    #[must_use]
+    pub const fn with_only_counters(mut self) -> Self {
+        self.requests.take_only_counters();
         self
     }
 }
@@ -247,7 +254,7 @@ impl Replica {
     /// Answers the hello of a client.
     #[must_use]
     pub fn answer_client_hello(&self, hello: &ClientHello) -> Welcome {
-        Requests::answer_hello(hello, self.base.facts(), self.not_ready())
+        self.requests.answer_hello(hello, self.base.facts(), self.not_ready())
     }
 
     fn handle_request(&mut self, connection: ConnectionId, request: Request) {
@@ -257,6 +264,9 @@ impl Replica {
                 self.actions.answer(connection, Answer::Status(status));
             }
             Request::Disk => self.actions.answer(connection, Answer::Disk(self.disk_status())),
+            Request::Storage => {
+                self.actions.answer(connection, Answer::Storage(self.storage_mode()))
+            }
             Request::Differences => {
                 self.actions.answer(connection, Answer::Differences(Ok(self.differences())));
             }

@@ -38,7 +38,8 @@
 //! }
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let node = Node::start(NodeConfig::new("127.0.0.1:14000").class(Tally::default))?;
+//! let config = NodeConfig::new("127.0.0.1:14000").data_dir("data").class(Tally::default);
+//! let node = Node::start(config)?;
 //! let total = node.client(Options::default()).call("add", &[2.into()].into())?;
 //! assert_eq!(total.to(), Some(2));
 //! # Ok(())

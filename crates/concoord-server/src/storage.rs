@@ -19,6 +19,7 @@
 
 mod backup_file;
 pub mod closed_folder;
+mod cluster_file;
 mod data_folder;
 mod discard;
 mod file_io;
@@ -55,6 +56,7 @@ use concoord_store::Store;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 pub use self::backup_file::{BackupFile, BackupFileError, BackupInput, BackupTables};
+pub use self::cluster_file::FolderCluster;
 pub use self::data_folder::{Aside, OPEN_FOLDER, create_folder, is_unlocked};
 use self::data_folder::{CRASH_RECORD, DataFolder};
 pub(crate) use self::data_folder::{Unlocked, delete_history, was_rebuilt, was_replaced};

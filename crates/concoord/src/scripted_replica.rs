@@ -188,6 +188,7 @@ impl ClientConnection {
                 | Request::Differences
                 | Request::Host
                 | Request::Tokens
+                | Request::Storage
                 | Request::Deadline(..)
                 | Request::Window
                 | Request::ReadAtFollowers

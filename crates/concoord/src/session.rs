@@ -645,6 +645,7 @@ impl Session {
             | Answer::Differences(_)
             | Answer::Host(_)
 | Answer::Tokens(_)
+            | Answer::Storage(_)
             | Answer::Disk(_) | Answer::Retention(_) | Answer::NoBackup(_) => {}
         }
         self.restart_answer_timeout(now);

@@ -251,6 +251,8 @@ async fn spawn(program: &[OsString], options: &Options, count: u16) -> Result<Sp
         command.args(rest).args(["replica", "-a", "127.0.0.1", "-o", &options.object]);
         if let Some(folder) = &folder {
             command.arg("--data-dir").arg(folder.path().join(nth.to_string()));
+        } else {
+            command.arg("--in-memory");
         }
         // The first replica starts a cluster, which the others join.
         if let Some(first) = boot.first() {

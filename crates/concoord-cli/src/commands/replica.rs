@@ -2,9 +2,11 @@
 
 mod class_options;
 mod class_spelling;
+mod default_folders;
 mod folder_choice;
 mod heap_trimming;
 mod ready_notice;
+mod running_cluster;
 mod stop_signals;
 
 use std::cell::Cell;
@@ -37,9 +39,10 @@ use tokio::time::sleep;
 
 use self::class_options::classes_to_load;
 pub(crate) use self::class_spelling::check_spelling;
-use self::folder_choice::{default_folder, refuse_format1};
+use self::folder_choice::{DataPlace, Start, refuse_format1};
 use self::heap_trimming::trim_regularly;
 use self::ready_notice::report_serving;
+use self::running_cluster::{KEY_ADVICE, RunningCluster};
 use self::stop_signals::{StopSignals, exit_at_next_signal};
 use crate::commands::logger;
 use crate::commands::quota::warn_of_tiny_quotas;
@@ -57,7 +60,6 @@ use crate::options::parse::{cache_limit, history_limit, package_rule, quota, sec
 use crate::options::units::{Retention, warn_if_tiny};
 use crate::output::{note, say};
 use crate::python;
-use crate::replica_connection::ReplicaConnection;
 use crate::runtime::runtime;
 
 /// Names the file in which the worker of a replica with `--alone` finds the terminal for breakpoints.
@@ -66,9 +68,6 @@ pub(crate) const CONSOLE_VARIABLE: &str = "CONCOORD_CONSOLE";
 
 /// How often a replica that finds no member to join says so.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
-
-/// How often a replica without `-o` asks for the class of the cluster.
-const ASK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a fence command may take: enough to switch a host off.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -79,7 +78,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Without -b, it starts a new cluster. With -b, it joins an existing one. Replicas \
-                  that are all listed in the same -b found a cluster together if there is none.",
+                  that are all listed in the same -b found a cluster together if there is none.\n\n\
+                  A replica keeps its data on disk. Without -w, --data-dir or --in-memory, a replica \
+                  that joins does as its cluster does. A new cluster whose only class is the built-in \
+                  Counter then stays in memory, and takes nothing but counters.",
     after_long_help = EXIT_CODES
 )]
 pub(crate) struct Options {
@@ -98,12 +100,17 @@ pub(crate) struct Options {
     /// Log debug records
     #[arg(short, long)]
     debug: bool,
-    /// Write all changes to the disk, so that acknowledged calls survive any crash
+    /// Write all changes to the disk, also in a cluster of counters or one that is in memory
     #[arg(short, long)]
     writetodisk: bool,
     /// Data folder; implies -w [default: ~/.local/state/concoord/PORT]
+    ///
+    /// Clusters with other classes on the same port get the folders PORT-2, PORT-3 and so on.
     #[arg(long, value_name = "FOLDER")]
     data_dir: Option<PathBuf>,
+    /// Keep the data only in memory, so that it is lost when all replicas stop
+    #[arg(long, conflicts_with_all = ["writetodisk", "data_dir"])]
+    in_memory: bool,
     #[command(flatten)]
     pub(crate) key: KeyOption,
     /// Append the audit log to this file, as JSON lines [default: the ordinary log]
@@ -141,8 +148,7 @@ pub(crate) struct Options {
     /// For tests, `'10 objects'` sets a number.
     #[arg(long, value_parser = cache_limit, value_name = "SIZE")]
     cache: Option<CacheLimit>,
-    /// The space for the history of calls; 0 turns it off [default: 256MiB; without -w, 16MiB of
-    /// memory]
+    /// The space for the history of calls; 0 turns it off [default: 256MiB; in memory, 16MiB]
     ///
     /// The minimum is 256KiB. Turning the history off deletes it.
     #[arg(long, value_parser = history_limit, value_name = "SIZE")]
@@ -157,11 +163,11 @@ pub(crate) struct Options {
     /// With 0, this disk never makes the cluster refuse data.
     #[arg(long, value_parser = size, value_name = "SIZE")]
     disk_margin: Option<u64>,
-    /// How much log may wait for a slow method or save before all writes wait [default: with -w,
+    /// How much log may wait for a slow method or save before all writes wait [default: on disk,
     /// a third of the free disk, which is also the maximum]
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     backlog_limit: Option<u64>,
-    /// How much a new cluster may store [default: half of the free disk; without -w, of the memory]
+    /// How much a new cluster may store [default: half of the free disk, or of the memory without a data folder]
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     quota: Option<u64>,
     /// How much memory the data of a new cluster may take on each replica [default: a third of the
@@ -171,9 +177,9 @@ pub(crate) struct Options {
     /// How long a client may be silent before its session expires [default: 10s]
     #[arg(long, value_parser = seconds, value_name = "DURATION")]
     session_timeout: Option<Duration>,
-    /// How long a replica may be silent before it is removed [default: 10s; never with -w]
+    /// How long a replica may be silent before it is removed [default: never; in memory, 10s]
     ///
-    /// An explicit value also applies to replicas with -w, even after a normal stop.
+    /// An explicit value also applies to replicas with a data folder, even after a normal stop.
     #[arg(long, value_parser = seconds, value_name = "DURATION")]
     dead_timeout: Option<Duration>,
     /// How often the followers compare their Python objects with this replica's, if it leads [default: 50s]
@@ -344,23 +350,31 @@ fn configure_and_serve(
         .or_else(|| options.dns.running_cluster(&options.key).filter(|_| backup.is_none()));
     let boot = boot_text.as_deref().map(str::parse::<Bootstrap>).transpose()?;
     let key_file = key_file(options, boot.as_ref())?;
-    let Endpoint { listener, address, listening } = options.address.open(boot.as_ref())?;
-    let data_dir = match &options.data_dir {
-        None if options.writetodisk => Some(default_folder(&options.address, listening.port())?),
-        given => given.clone(),
-    };
-    if let (Some(folder), None) = (&data_dir, &backup) {
-        refuse_format1(folder, options.data_dir.is_none(), &address)?;
+    let boot_text = boot_text.map(|boot| with_key(&boot, &key_file));
+    let python = python::choose(options.python.first().map(PathBuf::as_path), installed.as_deref());
+    let ignores_classes =
+        options.alone && options.data_dir.as_deref().and_then(stored_class).is_some();
+    let named = if ignores_classes { &[][..] } else { &options.objectname };
+    let classes = class_options::expand(named, &python);
+    let given = classes.as_deref().unwrap_or(named).to_vec();
+    let (Endpoint { listener, address, listening }, place) =
+        open_place(options, boot.as_ref(), boot_text.as_deref(), &given, backup.as_ref())?;
+    let is_default = matches!(place, DataPlace::DefaultFolder(_));
+    if let (Some(folder), None) = (place.folder(), &backup) {
+        refuse_format1(folder, is_default, &address)?;
     }
 
     let _logging = start_logging(options, &address).map_err(Failure::usage)?;
-    let boot_text = boot_text.map(|boot| with_key(&boot, &key_file));
-    let stored = data_dir.as_deref().and_then(stored_class);
+    let stored = place.folder().and_then(stored_class);
     let is_used = stored.is_some();
-    let object = choose_object(options, installed, backup.as_ref(), stored, boot_text.as_deref())?;
+    let object =
+        choose_object(options, python, classes, backup.as_ref(), stored, boot_text.as_deref())?;
     let mut config = configure(options, address, boot, object);
-    config.archive = options.archive.check(data_dir.as_deref())?;
-    config.data_dir = data_dir;
+    config.archive = options.archive.check(place.folder())?;
+    config.data_dir = place.folder().map(Into::into);
+    config.default_folder_for = is_default
+        .then(|| given.into_iter().filter(|class| builtin::built_in(class).is_some()).collect());
+    config.takes_only_counters = matches!(place, DataPlace::OnlyCounters);
     config.restore = backup;
     refuse_empty_cluster(&config)?;
     config.metrics = options.metrics.map(listen_for_metrics).transpose()?;
@@ -431,23 +445,49 @@ fn end_with_parent(parent: i32) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Opens the port, and chooses where the data is. `given` are the classes of `-o`.
+fn open_place(
+    options: &Options,
+    boot: Option<&Bootstrap>,
+    boot_text: Option<&str>,
+    given: &[String],
+    backup: Option<&Backup>,
+) -> Result<(Endpoint, DataPlace), Failure> {
+    if options.in_memory || options.data_dir.is_some() {
+        let place = options.data_dir.clone().map_or(DataPlace::Memory, DataPlace::NamedFolder);
+        return Ok((options.address.open(boot)?, place));
+    }
+    // Ask before the port is open. Replicas that start together would wait for each other's answer.
+    let cluster = boot_text.and_then(|boot| RunningCluster::ask(boot).ok());
+    let mut endpoint = options.address.open(boot)?;
+    let mut classes = given.to_vec();
+    if let Some(backup) = backup {
+        classes.push(backup.metadata.class.clone());
+        classes.extend(backup.snapshot.summary().iter().flat_map(|saved| saved.code.classes()));
+    }
+    // The founders in `-b` need the answers of all listed replicas, so those must not wait for them.
+    let is_listed = endpoint.is_in(boot);
+    let start = Start {
+        classes: &classes,
+        needs_disk: options.writetodisk || backup.is_some(),
+        #[cfg(feature = "etcd")]
+        serves_etcd: options.etcd.is_served(),
+        #[cfg(not(feature = "etcd"))]
+        serves_etcd: false,
+        is_port_open: !options.address.names_port() && !is_listed,
+        awaited: boot_text.filter(|_| backup.is_none() && (!is_listed || classes.is_empty())),
+        may_create: !classes.is_empty() && !options.learner && !options.witness,
+    };
+    let place = start.choose(cluster, &mut endpoint)?;
+    Ok((endpoint, place))
+}
+
 /// Asks the cluster for the class of its default object, until a member answers.
 fn ask_for_class(boot: Option<&str>) -> Result<String, Failure> {
     let boot = boot.ok_or_else(|| {
         Failure::usage("name a class with -o to start a cluster, or a replica with -b to join one")
     })?;
-    let mut last_message = String::new();
-    loop {
-        match ReplicaConnection::open(boot, CONNECT_TIMEOUT) {
-            Ok(connection) => return Ok(connection.class),
-            Err(Failure { message, .. }) if message != last_message => {
-                note(format!("No replica to join yet: {message}. Trying again."));
-                last_message = message;
-            }
-            Err(_) => {}
-        }
-        std::thread::sleep(ASK_INTERVAL);
-    }
+    Ok(RunningCluster::wait_for(boot, false)?.class)
 }
 
 /// Returns the path of the key file, and creates the file if necessary. It must exist before
@@ -623,9 +663,7 @@ async fn report_waiting(
         if let Err(Error::Unreachable { attempts, .. }) = connected {
             note(format!("No replica to join yet ({attempts}); trying again.{advice}"));
         } else if let Err(Error::Denied(_)) = connected {
-            note(
-                "Waiting for the key of the cluster. Run on a member: `concoord key show | ssh HOST concoord key add`",
-            );
+            note(KEY_ADVICE);
         } else if started.elapsed() >= REMINDER_INTERVAL && may_await_upgrade {
             note(format!(
                 "Not ready yet; `concoord status` has the reason. If it does not list {address}, \
@@ -680,15 +718,14 @@ fn configure(
 /// `stored` is the default class of the data folder.
 fn choose_object(
     options: &Options,
-    installed: Option<PathBuf>,
+    python: PathBuf,
+    classes: Result<Vec<String>, Failure>,
     backup: Option<&Backup>,
     stored: Option<String>,
     boot: Option<&str>,
 ) -> Result<ObjectSpec, Failure> {
-    let python = python::choose(options.python.first().map(PathBuf::as_path), installed.as_deref());
     let has_code = backup.is_none() && (stored.is_some() || boot.is_some());
-    let named = if options.alone && stored.is_some() { &[][..] } else { &options.objectname };
-    let classes = classes_to_load(named, &python, has_code)?;
+    let classes = classes_to_load(classes, has_code)?;
     let known_class = match (classes.first(), backup) {
         (Some(class), _) => Some(class.clone()),
         (None, Some(backup)) => Some(backup.metadata.class.clone()),

@@ -20,7 +20,8 @@ pub(crate) struct AddressOptions {
     /// Address of the replica; 0.0.0.0 listens on all addresses [default: that of this host]
     #[arg(short, long, value_parser = listen_address::ip)]
     addr: Option<IpAddr>,
-    /// Port of the replica [default: the first free one of 14000-15000]
+    /// Port of the replica [default: that of its default data folder, or the first free one of
+    /// 14000-15000]
     #[arg(short, long, value_parser = crate::options::parse::port)]
     port: Option<u16>,
     /// Name or IP address at which others reach the replica; it may change between starts
@@ -40,11 +41,28 @@ pub(crate) struct Endpoint {
     pub(crate) listening: SocketAddr,
 }
 
+impl Endpoint {
+    /// Returns whether `-b` lists this replica.
+    pub(crate) fn is_in(&self, boot: Option<&Bootstrap>) -> bool {
+        boot.is_some_and(|boot| boot.entries().contains(&self.address))
+    }
+
+    /// Listens at another port of the same address.
+    pub(crate) fn move_to(&mut self, port: u16) -> Result<(), Failure> {
+        self.listener = Some(listen(self.listening.ip(), Some(port))?);
+        self.listening.set_port(port);
+        match &mut self.address {
+            Address::Ip(address) => address.set_port(port),
+            Address::Name(_, own) => *own = port,
+        }
+        Ok(())
+    }
+}
+
 impl AddressOptions {
-    /// Returns the busy ports that the search for a free port skipped before it found `port`.
-    pub(crate) fn skipped_ports(&self, port: u16) -> impl Iterator<Item = u16> {
-        let has_searched = self.port.is_none() && self.advertise.is_none() && PORTS.contains(&port);
-        (*PORTS.start()..port).filter(move |_| has_searched)
+    /// Returns whether an option names the port.
+    pub(crate) const fn names_port(&self) -> bool {
+        self.port.is_some() || self.advertise.is_some()
     }
 
     /// Opens the port of the replica, unless it advertises the address of a folder.

@@ -47,6 +47,10 @@ pub(crate) struct EtcdOptions {
 }
 
 impl EtcdOptions {
+    pub(crate) const fn is_served(&self) -> bool {
+        self.etcd.is_some()
+    }
+
     /// Starts the front end, if there is to be one. Its requests wait until the replica runs.
     pub(crate) fn start(
         &self,

@@ -36,7 +36,7 @@ impl Object for Tally {
 }
 
 fn config(folder: &Path) -> NodeConfig {
-    NodeConfig::new("127.0.0.1:0").key_file(folder.join("keys"))
+    NodeConfig::new("127.0.0.1:0").in_memory().key_file(folder.join("keys"))
 }
 
 fn serving(config: NodeConfig) -> Result<Node, NodeError> {
@@ -76,7 +76,7 @@ fn replica_of_the_command_is_refused_with_the_name_of_the_class() {
     let folder = TempDir::new().unwrap();
     let node = serving(config(folder.path()).class(Tally::default)).unwrap();
     let port = ReservedPort::pick();
-    let words = ["replica", "-a", "127.0.0.1", "-p", &port.number.to_string()];
+    let words = ["replica", "--in-memory", "-a", "127.0.0.1", "-p", &port.number.to_string()];
     let output = run(&node, folder.path(), &words);
     let text = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && text.contains("lacks the class votes.Tally"), "{text}");

@@ -33,6 +33,9 @@ pub(crate) fn concoord(arguments: &[&str]) -> Command {
     command.env("CONCOORD_KEY_FILE", KEYS.path());
     // The tests must not use the AWS keys of their user.
     command.env("XDG_CONFIG_HOME", env!("CARGO_TARGET_TMPDIR"));
+    // Nor may they find or create default data folders in the user's home folder.
+    let state = format!("{}/state-{}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+    command.env("XDG_STATE_HOME", state);
     command
 }
 
@@ -115,7 +118,8 @@ impl Host {
         [first, second, third]
     }
 
-    /// Starts a replica without waiting. It hosts a counter unless the options name a class.
+    /// Starts a replica without waiting. It hosts a counter unless the options name a class, and is in
+    /// memory unless they name a data folder.
     pub(crate) fn spawn(&self, options: &[&str]) -> Replica {
         let address = SocketAddr::new(self.ip.into(), self.port_next.fetch_add(1, Relaxed));
         Self::run(&self.env, &["replica"], address, options)
@@ -142,6 +146,9 @@ impl Host {
         let mut command = [command, &["-a", &ip, "-p", &port], options].concat();
         if !options.contains(&"-o") {
             command.extend(["-o", Counter::CLASS]);
+        }
+        if !options.iter().any(|it| *it == "-w" || it.starts_with("--data-dir")) {
+            command.push("--in-memory");
         }
         let session_timeout = SESSION_TIMEOUT.as_secs().to_string();
         if !options.contains(&"--session-timeout") && !options.contains(&"--witness") {

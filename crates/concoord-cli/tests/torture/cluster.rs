@@ -218,7 +218,9 @@ impl Setup {
         if !bootstrap.is_empty() {
             command.args(["-b", bootstrap]);
         }
-        if self.disk != Disk::None {
+        if self.disk == Disk::None {
+            command.arg("--in-memory");
+        } else {
             command.arg("-w").arg("--data-dir").arg(self.replica_folder(host));
         }
         command.env("PYTHONPATH", &self.objects);

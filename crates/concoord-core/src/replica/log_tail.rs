@@ -3,8 +3,12 @@
 //! A data folder is *at rest* if that part of the log has no calls. The checkpoint then has all data,
 //! so the folder can be read and converted without the code that has written it.
 
+use std::collections::BTreeSet;
+
+use concoord_protocol::classes::UpgradeRequest;
 use concoord_protocol::operation::Operation;
-use concoord_protocol::view::Change;
+use concoord_protocol::value::Arguments;
+use concoord_protocol::view::{Change, ClusterId};
 
 use crate::error::FatalError;
 use crate::format::durable::{RecordKind, Recovered};
@@ -85,4 +89,29 @@ impl LogTail {
     pub const fn is_at_rest(&self) -> bool {
         self.calls == 0
     }
+}
+
+/// Returns the cluster of a stopped replica, and the names that its hosted classes have, have had, or
+/// get from an upgrade in the log.
+///
+/// # Errors
+/// If the data is not valid.
+pub fn stored_class_names(
+    recovered: &Recovered,
+) -> Result<(ClusterId, BTreeSet<String>), FatalError> {
+    let stored = recovered.snapshot.summary()?;
+    let mut names = BTreeSet::from_iter(stored.code.classes());
+    names.extend(stored.renamed.into_keys());
+    let (recovery, _) = Recovery::new(recovered.clone())?;
+    for (_, commands) in recovery.packed_commands().filter_map(|entry| unpack(entry).ok()) {
+        let calls = commands.iter().filter_map(Command::call);
+        let upgrades = calls
+            .filter(|call| call.method == Operation::Upgrade.method())
+            .filter_map(|it| {
+                UpgradeRequest::from_arguments(&Arguments::decode(&it.arguments).ok()?)
+            })
+            .filter(|upgrade| !upgrade.options.is_rehearsal);
+        names.extend(upgrades.flat_map(|upgrade| upgrade.code.classes()));
+    }
+    Ok((stored.view.cluster, names))
 }

@@ -45,6 +45,7 @@ mod events;
 mod fair_queue;
 mod gate;
 mod majority_pace;
+mod only_counters;
 mod pending;
 mod proposal_queue;
 mod proposing;
@@ -63,7 +64,7 @@ use concoord_protocol::limits::{DEADLINE_NOTICE, RECEIVED_MAX, SESSION_IDLE_REPL
 use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::view::{ReplicaId, View};
 
-use self::admission::{class_names, interface, refusal};
+use self::admission::class_names;
 use self::connections::{Connections, OverLimit};
 use self::costs::Costs;
 use self::events::Readers;
@@ -133,6 +134,8 @@ pub(crate) struct Requests {
     salted_term: Option<u64>,
     /// Whether this process has applied commands of another leader, in the term of that leader.
     has_followed: bool,
+    /// See `only_counters`.
+    takes_only_counters: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -147,6 +150,14 @@ impl Requests {
         let mut this = Self::default();
         this.connections.budget = ReplyBudget::new(reply_bytes.try_into().unwrap_or(usize::MAX));
         this
+    }
+
+    pub(crate) const fn take_only_counters(&mut self) {
+        self.takes_only_counters = true;
+    }
+
+    pub(crate) const fn takes_only_counters(&self) -> bool {
+        self.takes_only_counters
     }
 
     pub(crate) fn connected(&mut self, connection: ConnectionId, origin: Origin) {
@@ -206,7 +217,7 @@ impl Requests {
             }
             Request::ReadAtFollowers => return self.connections.read_at_followers(connection),
             Request::Interface(class) => {
-                actions.answer(connection, interface(&class, facts.machine));
+                actions.answer(connection, self.interface(&class, facts.machine));
                 Ok(())
             }
             // The server leaves out the other tables.
@@ -227,6 +238,7 @@ impl Requests {
             // The replica or the server has answered these.
             Request::Status
             | Request::Disk
+            | Request::Storage
             | Request::Differences
             | Request::Host
             | Request::Tokens
@@ -264,8 +276,7 @@ impl Requests {
         facts: Facts<'_>,
         actions: &mut Actions,
     ) -> Result<(), OverLimit> {
-        // Every replica would refuse this call, so don't log it.
-        if let Some(refusal) = refusal(&call, facts.machine) {
+        if let Some(refusal) = self.refusal(&call, facts.machine) {
             self.connections.forget_busy(connection, call.sequence);
             let outcome = Outcome::Refused(refusal);
             actions.answer(connection, Answer::Reply { sequence: call.sequence, outcome });

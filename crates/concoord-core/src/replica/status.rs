@@ -12,7 +12,7 @@ use concoord_protocol::error::ExternalError;
 use concoord_protocol::history::Position;
 use concoord_protocol::host::HostReport;
 use concoord_protocol::interface::Interface;
-use concoord_protocol::message::Status;
+use concoord_protocol::message::{Status, StorageMode};
 use concoord_protocol::quota::{DiskStatus, QuotaStatus};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::ClusterId;
@@ -121,6 +121,24 @@ impl Replica {
     #[must_use]
     pub fn interfaces(&self) -> Interfaces {
         self.base.machine.catalog().interfaces()
+    }
+
+    /// Returns the names of the default class and of the hosted classes, and their former names.
+    pub fn class_names(&self) -> impl Iterator<Item = String> {
+        let catalog = self.base.machine.catalog();
+        let names = catalog.renamed.keys().chain([&catalog.default_class]);
+        names.filter(|name| !name.is_empty()).cloned().chain(catalog.code.classes())
+    }
+
+    /// Returns where the cluster keeps its data.
+    pub(super) fn storage_mode(&self) -> StorageMode {
+        if self.base.view().members.iter().any(|(member, _)| member.durable) {
+            StorageMode::Disk
+        } else if self.requests.takes_only_counters() {
+            StorageMode::OnlyCounters
+        } else {
+            StorageMode::Memory
+        }
     }
 
     /// Returns the kind of access that a call needs.

@@ -99,6 +99,8 @@ pub enum Request {
     /// Like [`Request::Backup`], but the backup is the last checkpoint of this replica, and may lack
     /// answered calls. That needs no worker. It needs version 5.
     LastCheckpoint,
+    /// Return where the cluster keeps its data. [`Answer::Storage`] follows. It needs version 6.
+    Storage,
 }
 
 /// A step of a key rotation. Each step may be repeated.
@@ -257,6 +259,19 @@ pub enum Answer {
     /// The answer to [`Request::Tokens`]. A client that may not read all objects gets only the entries
     /// with its own name.
     Tokens(Box<TokenReport>),
+    /// The answer to [`Request::Storage`].
+    Storage(StorageMode),
+}
+
+/// Where a cluster keeps its data. A replica that joins without an option does the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StorageMode {
+    /// At least one member has a data folder.
+    Disk,
+    /// In memory, as the operator has asked.
+    Memory,
+    /// In memory, although nobody has asked for that. So it takes nothing but counters.
+    OnlyCounters,
 }
 
 /// The status of a replica and its cluster.

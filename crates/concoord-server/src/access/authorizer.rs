@@ -137,6 +137,7 @@ impl Authorizer {
             | Request::History
             | Request::Status
             | Request::Disk
+            | Request::Storage
             | Request::Host
             | Request::Tokens
             | Request::Retention

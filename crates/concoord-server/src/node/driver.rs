@@ -4,6 +4,7 @@
 //! driver also owns the components that these actions concern: clients, peers, processes and the
 //! worker. Their tasks end with it.
 
+mod cluster_note;
 mod durability;
 mod erasing;
 mod name_lookup;
@@ -26,6 +27,7 @@ use concoord_protocol::code::Code;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 
+use self::cluster_note::ClusterNote;
 pub(super) use self::durability::Disk;
 use self::erasing::ERASING_TIMEOUT;
 use self::ticks::Ticks;
@@ -202,6 +204,7 @@ struct Driver {
     monitor: Rc<Monitor>,
     /// The code in the files of this host.
     local_code: Arc<Code>,
+    cluster_note: Option<ClusterNote>,
     dns: Rc<DnsPublishers>,
     audit: Rc<AuditLog>,
     metrics: Rc<Metrics>,
@@ -288,6 +291,10 @@ impl Driver {
             self.peers.flush();
             for action in storage_actions.drain(..) {
                 end = self.perform(action, disk, serving).or(end);
+            }
+            // An operator who learns that a class has a new name may restart with that name at once.
+            if let Some(note) = &mut self.cluster_note {
+                note.follow(&self.replica.borrow());
             }
             self.clients.flush();
             // A client may wait for one of the steps.

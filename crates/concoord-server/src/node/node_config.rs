@@ -19,8 +19,8 @@ use crate::node::config::{Backup, FieldMatching, ObjectSpec, ReplicaConfig, Work
 use crate::node::node_error::NodeError;
 use crate::storage::{BackupFile, BackupFileError};
 
-/// The settings of a [`Node`](crate::Node). By default, it starts a new cluster, and keeps its state
-/// in memory.
+/// The settings of a [`Node`](crate::Node). By default, it starts a new cluster. It needs either
+/// [`data_dir`](Self::data_dir) or [`in_memory`](Self::in_memory).
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct NodeConfig {
@@ -28,6 +28,7 @@ pub struct NodeConfig {
     advertise: Option<String>,
     join: Option<String>,
     data_dir: Option<PathBuf>,
+    may_lose_data: bool,
     key_file: Option<PathBuf>,
     backup: Option<PathBuf>,
     classes: Classes,
@@ -47,6 +48,7 @@ impl NodeConfig {
             advertise: None,
             join: None,
             data_dir: None,
+            may_lose_data: false,
             key_file: None,
             backup: None,
             classes: builtin::classes(),
@@ -83,6 +85,12 @@ impl NodeConfig {
     /// Writes all changes to this folder, so that acknowledged calls survive any crash.
     pub fn data_dir(mut self, folder: impl Into<PathBuf>) -> Self {
         self.data_dir = Some(folder.into());
+        self
+    }
+
+    /// Lets the node start without a data folder. The data is then lost when all nodes stop.
+    pub const fn in_memory(mut self) -> Self {
+        self.may_lose_data = true;
         self
     }
 
@@ -150,6 +158,12 @@ impl NodeConfig {
 
     /// Opens the socket and the key file, and returns the configuration of the replica.
     pub(super) fn open(self) -> Result<(TcpListener, ReplicaConfig), NodeError> {
+        if self.data_dir.is_none() && !self.may_lose_data {
+            return Err(invalid(
+                "the node has no data folder: name one with `data_dir`, or call `in_memory` if the \
+                 data may be lost",
+            ));
+        }
         let join =
             self.join.as_deref().map(str::parse::<Bootstrap>).transpose().map_err(invalid)?;
         let listen = |address| {

@@ -12,6 +12,7 @@ use concoord_protocol::view::ReplicaId;
 use concoord_sqlite::Sqlite;
 use tokio::sync::watch;
 
+use super::cluster_file::CLUSTER;
 use super::file_io::{Kind, delete, sync_folder, write_whole};
 use super::folder_watch::LOCK;
 use super::identity_file::{FORMAT, FolderOwner, IDENTITY, Identity};
@@ -433,7 +434,8 @@ impl Content {
         } else if name == LOCK {
             self.lock = true;
         } else {
-            return [PARTIAL, OPEN_FOLDER, LOST_AND_FOUND, DISCARDED, DISCARDING].contains(&name);
+            return [PARTIAL, CLUSTER, OPEN_FOLDER, LOST_AND_FOUND, DISCARDED, DISCARDING]
+                .contains(&name);
         }
         true
     }

@@ -26,6 +26,14 @@ fn dropped_leader_leaves_its_cluster_and_frees_its_address() {
 }
 
 #[test]
+fn node_without_a_place_for_its_data_is_refused() {
+    let Err(NodeError::Config(text)) = Node::start(NodeConfig::new("127.0.0.1:0")) else {
+        panic!("the node has started");
+    };
+    assert!(text.contains("`data_dir`") && text.contains("`in_memory`"), "{text}");
+}
+
+#[test]
 fn stopped_node_frees_its_data_folder_for_the_next_one() {
     let site = Site::new();
     let first = serving(site.durable(0, site.alone(0)));
@@ -54,7 +62,9 @@ fn node_that_waits_for_others_says_why_it_does_not_serve() {
 #[test]
 fn port_0_selects_a_free_port() {
     let site = Site::new();
-    let node = serving(NodeConfig::new("127.0.0.1:0").key_file(site.folder.path().join("keys")));
+    let node = serving(
+        NodeConfig::new("127.0.0.1:0").in_memory().key_file(site.folder.path().join("keys")),
+    );
     let other = serving(site.alone(0).join(node.address()));
     assert_eq!(number(&client(&other), "increment_and_get"), 1);
     assert_eq!(number(&client(&node), "getvalue"), 1);

@@ -23,7 +23,7 @@ impl Site {
 
     /// A node that starts a cluster by itself.
     pub(crate) fn alone(&self, nth: usize) -> NodeConfig {
-        NodeConfig::new(self.address(nth)).key_file(self.folder.path().join("keys"))
+        NodeConfig::new(self.address(nth)).in_memory().key_file(self.folder.path().join("keys"))
     }
 
     /// One of three nodes that found a cluster together.

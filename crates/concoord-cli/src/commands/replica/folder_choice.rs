@@ -1,39 +1,157 @@
-//! Which data folder a replica uses.
+//! Where a replica keeps its data if it has neither `--data-dir` nor `--in-memory`.
+//!
+//! 1. It continues with the default folder that fits, so that no restart serves an empty cluster.
+//! 2. If none fits, a replica that joins does as its cluster does.
+//! 3. A replica that founds a cluster takes a new default folder. The exception is the command of the
+//!    original tutorial, which keeps its counters in memory.
+//!
+//! `docs/internals/disk.md` has the reasons.
 
-use std::env;
 use std::path::{Path, PathBuf};
 
+use concoord_core::builtin::counter;
 use concoord_protocol::address::Address;
+use concoord_protocol::message::StorageMode;
 use concoord_server::old_versions::format1;
 use concoord_server::storage::{is_unlocked, stored_class};
 
+use super::default_folders::{self, DefaultFolder};
+use super::running_cluster::RunningCluster;
 use crate::exit::{Exit, Failure};
-use crate::options::address::AddressOptions;
+use crate::options::address::Endpoint;
+use crate::output::note;
 
-/// Returns the data folder for `-w` without `--data-dir`. It depends neither on the current folder
-/// nor on the IP address, which may both change. The port tells the replicas of one host apart.
-pub(super) fn default_folder(address: &AddressOptions, port: u16) -> Result<PathBuf, Failure> {
-    let candidates = [
-        env::var_os("XDG_STATE_HOME").map(PathBuf::from),
-        env::home_dir().map(|home| home.join(".local/state")),
-    ];
-    let state = candidates.into_iter().flatten().find(|folder| folder.is_absolute());
-    let state = state.ok_or_else(|| Failure::usage("there is no home folder: use --data-dir"))?;
-    let folder_of = |port| state.join(format!("concoord/{port}"));
-    // Another program may have taken the port of a stopped replica. Don't start an empty replica on
-    // the next port instead.
-    let has_state = |port| stored_class(&folder_of(port)).is_some();
-    let is_stopped = |port: &u16| has_state(*port) && is_unlocked(&folder_of(*port));
-    if !has_state(port)
-        && let Some(busy) = address.skipped_ports(port).find(is_stopped)
-    {
-        let text = format!(
-            "port {busy} is in use, and {} belongs to it: free the port, or choose one with -p",
-            folder_of(busy).display()
-        );
-        return Err(Failure::new(Exit::Bind, text));
+/// Where a replica keeps its data.
+pub(super) enum DataPlace {
+    NamedFolder(PathBuf),
+    DefaultFolder(PathBuf),
+    Memory,
+    /// In memory, although nobody has asked for that.
+    OnlyCounters,
+}
+
+impl DataPlace {
+    pub(super) fn folder(&self) -> Option<&Path> {
+        match self {
+            Self::NamedFolder(folder) | Self::DefaultFolder(folder) => Some(folder),
+            Self::Memory | Self::OnlyCounters => None,
+        }
     }
-    Ok(folder_of(port))
+}
+
+/// What the command says about the replica.
+pub(super) struct Start<'a> {
+    /// The classes of `-o` and of the backup.
+    pub(super) classes: &'a [String],
+    /// Whether it has `-w`, or restores a backup.
+    pub(super) needs_disk: bool,
+    /// Whether it serves etcd's API, whose keys are no counters.
+    pub(super) serves_etcd: bool,
+    /// Whether any port will do.
+    pub(super) is_port_open: bool,
+    /// The value of `-b`, if the replica can do nothing before that cluster answers.
+    pub(super) awaited: Option<&'a str>,
+    /// Whether it would create a cluster without `-b`.
+    pub(super) may_create: bool,
+}
+
+impl Start<'_> {
+    /// Chooses the place. `cluster` is that of `-b`, if it has answered. The endpoint moves to the port of
+    /// the folder.
+    pub(super) fn choose(
+        &self,
+        mut cluster: Option<RunningCluster>,
+        endpoint: &mut Endpoint,
+    ) -> Result<DataPlace, Failure> {
+        let port = endpoint.listening.port();
+        loop {
+            let mut folders = DefaultFolder::all()?;
+            // The folder of a running replica fits no start that may take any port.
+            folders.retain(|it| if self.is_port_open { is_stopped(it) } else { it.port == port });
+            if let Some(folder) = self.fitting(&mut folders, cluster.as_ref())? {
+                return continue_with(folder, endpoint);
+            }
+            // Only the cluster can tell whether it writes to disk, and whether a folder is its own.
+            let is_certain = cluster.is_some() || self.needs_disk && folders.is_empty();
+            if let Some(boot) = self.awaited.filter(|_| !is_certain) {
+                cluster = Some(RunningCluster::wait_for(boot, self.may_create)?);
+                continue;
+            }
+            return Ok(match self.mode(cluster.as_ref()) {
+                StorageMode::Disk => {
+                    for other in folders.iter().filter(|it| it.port == port) {
+                        note(format!("{} has other classes, and is not used.", other.describe()));
+                    }
+                    DataPlace::DefaultFolder(default_folders::unused(port)?)
+                }
+                StorageMode::Memory => DataPlace::Memory,
+                StorageMode::OnlyCounters => DataPlace::OnlyCounters,
+            });
+        }
+    }
+
+    /// Returns where a replica without a folder keeps its data.
+    fn mode(&self, cluster: Option<&RunningCluster>) -> StorageMode {
+        let is_tutorial = !self.serves_etcd
+            && !self.classes.is_empty()
+            && self.classes.iter().all(|class| class == counter::CLASS);
+        match cluster {
+            Some(cluster) if !self.needs_disk => cluster.storage,
+            None if is_tutorial && !self.needs_disk => StorageMode::OnlyCounters,
+            Some(_) | None => StorageMode::Disk,
+        }
+    }
+
+    /// Returns the one folder that this start continues with.
+    fn fitting<'f>(
+        &self,
+        folders: &'f mut [DefaultFolder],
+        cluster: Option<&RunningCluster>,
+    ) -> Result<Option<&'f DefaultFolder>, Failure> {
+        let is_in_memory = cluster.is_some() && self.mode(cluster) != StorageMode::Disk;
+        let names = match cluster {
+            Some(cluster) if self.classes.is_empty() => std::slice::from_ref(&cluster.class),
+            Some(_) | None => self.classes,
+        };
+        let (mut of_cluster, mut of_classes) = (Vec::new(), Vec::new());
+        for folder in folders {
+            let has_class = !is_in_memory && (names.is_empty() || folder.has_any(names)?);
+            if cluster.is_some_and(|cluster| folder.cluster == Some(cluster.id)) {
+                of_cluster.push(&*folder);
+            } else if has_class {
+                of_classes.push(&*folder);
+            }
+        }
+        let fitting = if of_cluster.is_empty() { of_classes } else { of_cluster };
+        if fitting.len() > 1 {
+            let has_one_port = fitting.iter().all(|it| it.port == fitting[0].port);
+            let option = if has_one_port { "it with --data-dir" } else { "its port with -p" };
+            let list = Vec::from_iter(fitting.iter().map(|it| it.describe())).join(", ");
+            return Err(Failure::usage(format!(
+                "several data folders fit this command: {list}. Choose one, and name {option}"
+            )));
+        }
+        Ok(fitting.first().copied())
+    }
+}
+
+/// A folder that was copied or set up by hand may have no lock file.
+fn is_stopped(folder: &DefaultFolder) -> bool {
+    is_unlocked(&folder.path) || !folder.path.join("lock").exists()
+}
+
+fn continue_with(folder: &DefaultFolder, endpoint: &mut Endpoint) -> Result<DataPlace, Failure> {
+    let DefaultFolder { path, port, .. } = folder;
+    if *port != endpoint.listening.port() {
+        endpoint.move_to(*port).map_err(|Failure { exit, .. }| {
+            let text = format!(
+                "port {port} is in use, and {} belongs to it: free the port, or choose one with -p",
+                path.display()
+            );
+            Failure::new(exit, text)
+        })?;
+    }
+    Ok(DataPlace::DefaultFolder(path.clone()))
 }
 
 /// Refuses data of format 1, and any replica in the folder that `-w` meant at that time.

@@ -34,7 +34,7 @@ impl RestoreOptions {
     /// Fails if an option needs a data folder, and the replica has none.
     pub(crate) fn check(self, config: &ReplicaConfig) -> Result<(), Failure> {
         if (self.replace || self.no_serve) && config.data_dir.is_none() {
-            let text = "--replace and --no-serve need a data folder: use --data-dir or -w";
+            let text = "--replace and --no-serve need a data folder: omit --in-memory";
             return Err(Failure::usage(text));
         }
         Ok(())

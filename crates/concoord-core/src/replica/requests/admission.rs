@@ -12,7 +12,7 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::transaction;
 use concoord_protocol::version::STEPS_FROM_2_X;
 
-use super::Requests;
+use super::{Requests, only_counters};
 use crate::machine::Machine;
 use crate::replica::base::Facts;
 use crate::replica::readiness::{NotReady, text};
@@ -20,6 +20,7 @@ use crate::replica::readiness::{NotReady, text};
 impl Requests {
     /// Answers the hello of a client.
     pub(crate) fn answer_hello(
+        &self,
         hello: &ClientHello,
         facts: Facts<'_>,
         not_ready: Option<NotReady>,
@@ -44,7 +45,7 @@ impl Requests {
         let checks_class = !is_resumed && !facts.is_witness();
         if checks_class
             && let Some(wanted) = &hello.class
-            && let Err(refusal) = interface_for_client(wanted, facts.machine)
+            && let Err(refusal) = self.interface_for_client(wanted, facts.machine)
         {
             // A replica that is cut off may have missed the upgrade that added the class.
             return match not_ready {
@@ -68,10 +69,39 @@ impl Requests {
                 .unwrap_or(u64::MAX),
         }
     }
+
+    /// Returns the reason if this call must not enter the log.
+    pub(super) fn refusal(&self, call: &Call, machine: &Machine) -> Option<Refusal> {
+        match refusal(call, machine) {
+            None if self.takes_only_counters => only_counters::check(call, machine),
+            refusal => refusal,
+        }
+    }
+
+    /// Answers a request for the interface of a class.
+    pub(super) fn interface(&self, class: &str, machine: &Machine) -> Answer {
+        let found = self.interface_for_client(class, machine);
+        found.cloned().map_or_else(Answer::NoInterface, Answer::Interface)
+    }
+
+    /// Returns the interface of a class, or tells the client that there is none.
+    fn interface_for_client<'a>(
+        &self,
+        class: &str,
+        machine: &'a Machine,
+    ) -> Result<&'a Interface, Refusal> {
+        machine.interface_for_client(class).ok_or_else(|| {
+            if self.takes_only_counters {
+                only_counters::refusal()
+            } else {
+                machine.catalog().refuse_unknown(class, machine.classes())
+            }
+        })
+    }
 }
 
 /// Returns the reason if this call is invalid, whatever the state of the object.
-pub(super) fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
+fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
     let bytes = call.arguments.len();
     if bytes > ARGUMENT_BYTES_MAX {
         return Some(Refusal::TooLarge { bytes: bytes as u64, max: ARGUMENT_BYTES_MAX as u64 });
@@ -119,19 +149,6 @@ pub(super) fn refusal(call: &Call, machine: &Machine) -> Option<Refusal> {
 /// Answers a request for the names of the hosted and embedded classes.
 pub(super) fn class_names(machine: &Machine) -> Answer {
     Answer::ClassNames(machine.catalog().own_classes().map(|class| class.name().into()).collect())
-}
-
-/// Answers a request for the interface of a class.
-pub(super) fn interface(class: &str, machine: &Machine) -> Answer {
-    interface_for_client(class, machine)
-        .cloned()
-        .map_or_else(Answer::NoInterface, Answer::Interface)
-}
-
-/// Returns the interface of a class, or tells the client that there is none.
-fn interface_for_client<'a>(class: &str, machine: &'a Machine) -> Result<&'a Interface, Refusal> {
-    let found = machine.interface_for_client(class);
-    found.ok_or_else(|| machine.catalog().refuse_unknown(class, machine.classes()))
 }
 
 fn shorten(name: &str) -> String {

@@ -251,7 +251,7 @@ pub(crate) fn status(summaries: &Summaries, facts: Facts<'_>) -> Option<QuotaSta
 #[derive(Debug, thiserror::Error)]
 #[error(
     "without a data folder the data would take {needed} of memory, and the memory quota is {limit}: \
-     start the replica with -w"
+     start the replica with -w, and without --in-memory"
 )]
 pub(crate) struct NeedsDataFolder {
     needed: Size,

@@ -109,9 +109,17 @@ impl Disk {
         std::path::absolute(path).unwrap_or_else(|_| path.into()).display().to_string()
     }
 
-    /// Logs what was found in the data folder, if there is one.
-    pub(super) fn describe(&self, replica: &Replica) {
+    /// Logs where the data is, and what was found in the data folder.
+    pub(super) fn describe(&self, replica: &Replica, config: &ReplicaConfig) {
         if self.storage.is_none() {
+            let limit = if config.takes_only_counters {
+                ". It takes nothing but counters without -w or --in-memory"
+            } else {
+                ""
+            };
+            tracing::info!(
+                "no data folder: the data is in memory, and is lost when all replicas stop{limit}"
+            );
             return;
         }
         let location = self.location();

@@ -15,6 +15,7 @@ use concoord_protocol::view::Member;
 use concoord_protocol::worker::Salt;
 
 use super::Driver;
+use super::cluster_note::ClusterNote;
 use super::durability::{Disk, random};
 use super::name_lookup::look_up;
 use super::restoring::{HAS_OTHER_MEMBERS, Restored, Restoring};
@@ -71,10 +72,12 @@ impl Driver {
             Some(restored) => restored_replica(core, hosting, restored),
             None => create_replica(core, hosting, recovered, config.join_names.is_some())?,
         };
+        let replica =
+            if config.takes_only_counters { replica.with_only_counters() } else { replica };
         // This comes before the first tick, at which it might continue without the others.
         check_stays_alone(config, disk, &replica)?;
         if is_first {
-            disk.describe(&replica);
+            disk.describe(&replica, config);
         }
 
         let monitor = open_monitor(disk, &inbox)?;
@@ -110,6 +113,7 @@ impl Driver {
             history,
             monitor,
             local_code,
+            cluster_note: ClusterNote::new(config),
             inbox,
             dns: Rc::clone(&endpoint.dns),
             audit: Rc::clone(&endpoint.audit),

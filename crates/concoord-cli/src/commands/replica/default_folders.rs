@@ -1,0 +1,100 @@
+//! The default data folders of this user.
+//!
+//! They are `concoord/PORT` in the user's folder for state, and `PORT-2`, `PORT-3` and so on for further
+//! clusters on that port. Their names depend neither on the current folder nor on the IP address, which
+//! may both change.
+
+use std::collections::BTreeSet;
+use std::env;
+use std::path::PathBuf;
+
+use concoord_protocol::view::ClusterId;
+use concoord_server::storage::{FolderCluster, create_folder, is_unlocked, stored_class};
+
+use crate::exit::{Exit, Failure};
+
+/// A default folder that belongs to a cluster.
+pub(super) struct DefaultFolder {
+    pub(super) path: PathBuf,
+    pub(super) port: u16,
+    /// `None` until a folder without the file `cluster` was opened.
+    pub(super) cluster: Option<ClusterId>,
+    classes: BTreeSet<String>,
+}
+
+impl DefaultFolder {
+    /// Returns the folders of all ports, in the order of their names.
+    pub(super) fn all() -> Result<Vec<Self>, Failure> {
+        let Some(parent) = parent().filter(|parent| parent.is_dir()) else { return Ok(Vec::new()) };
+        let paths = parent.read_dir().and_then(|files| files.map(|it| Ok(it?.path())).collect());
+        let paths: BTreeSet<PathBuf> = paths.map_err(|error| {
+            let text = format!("{} can't be read: {error}. {OTHER_PLACES}", parent.display());
+            Failure::new(Exit::Storage, text)
+        })?;
+        Ok(paths.into_iter().filter_map(Self::at).collect())
+    }
+
+    fn at(path: PathBuf) -> Option<Self> {
+        let name = path.file_name()?.to_str()?;
+        let (port, number) = name.split_once('-').unwrap_or((name, "1"));
+        let port = number.parse::<u32>().and(port.parse()).ok()?;
+        let (cluster, classes) = FolderCluster::read(&path).map(|it| (it.id, it.classes)).unzip();
+        let mut classes = classes.unwrap_or_default();
+        classes.extend(stored_class(&path));
+        (cluster.is_some() || !classes.is_empty()).then_some(Self { path, port, cluster, classes })
+    }
+
+    /// Returns whether its cluster was given any of these classes. A name may also be that of a module
+    /// that no longer loads.
+    pub(super) fn has_any(&mut self, names: &[String]) -> Result<bool, Failure> {
+        if self.cluster.is_none() && !self.knows_any(names) && is_unlocked(&self.path) {
+            let recovered = FolderCluster::recover(&self.path);
+            let recovered = recovered.map_err(|it| Failure::new(Exit::Storage, it.to_string()))?;
+            if let Some(FolderCluster { id, classes }) = recovered {
+                (self.cluster, self.classes) = (Some(id), classes);
+            }
+        }
+        Ok(self.knows_any(names))
+    }
+
+    fn knows_any(&self, names: &[String]) -> bool {
+        self.classes.iter().any(|class| {
+            let module = class.rsplit_once('.').map_or("", |(module, _)| module);
+            names.iter().any(|name| name == class || name == module)
+        })
+    }
+
+    /// Returns the path with the classes, for messages.
+    pub(super) fn describe(&self) -> String {
+        let classes = Vec::from_iter(self.classes.iter().map(String::as_str));
+        format!("{} ({})", self.path.display(), classes.join(", "))
+    }
+}
+
+const OTHER_PLACES: &str =
+    "Name a data folder with --data-dir, or use --in-memory if the data may be lost";
+
+/// Returns the first default folder of that port that belongs to no cluster.
+pub(super) fn unused(port: u16) -> Result<PathBuf, Failure> {
+    let parent = parent()
+        .ok_or_else(|| Failure::usage(format!("there is no home folder. {OTHER_PLACES}")))?;
+    create_folder(&parent).map_err(|error| {
+        let text = format!("{} can't be created: {error}. {OTHER_PLACES}", parent.display());
+        Failure::new(Exit::Storage, text)
+    })?;
+    let mut path = parent.join(port.to_string());
+    let mut number = 1;
+    while DefaultFolder::at(path.clone()).is_some() {
+        number += 1;
+        path = parent.join(format!("{port}-{number}"));
+    }
+    Ok(path)
+}
+
+fn parent() -> Option<PathBuf> {
+    let candidates = [
+        env::var_os("XDG_STATE_HOME").map(PathBuf::from),
+        env::home_dir().map(|home| home.join(".local/state")),
+    ];
+    Some(candidates.into_iter().flatten().find(|folder| folder.is_absolute())?.join("concoord"))
+}
