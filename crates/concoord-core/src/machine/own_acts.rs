@@ -211,9 +211,12 @@ fn is_about_holding(class: &str, outcome: &Outcome) -> bool {
         && matches!(Value::decode(result), Ok(Value::Int(_) | Value::Bool(_) | Value::None))
 }
 
-fn method_of_change(effect: &ObjectEffect) -> Option<String> {
+fn method_of_change(effect: &ObjectEffect) -> Option<Box<str>> {
     let ObjectEffect::Notify(change) = effect else { return None };
-    Value::decode(encoded_item(&change.clone().encode().ok()?, 0)?).ok()?.to()
+    Value::decode(encoded_item(&change.clone().encode().ok()?, 0)?)
+        .ok()?
+        .to()
+        .map(String::into_boxed_str)
 }
 
 fn act_at(kind: Kind, ObjectName { class, name }: &ObjectName) -> Act<'_> {
