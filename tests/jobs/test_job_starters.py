@@ -31,9 +31,7 @@ def define_task(jobs):
         if job.id.startswith("waiting"):
             job.wait_for("go")
         if job.id.startswith("parent"):
-            job.wait_for("start")
             child = job.step("create", lambda: task.start(id=f"child of {job.id}").id)
-            job.wait_for("read")
             return job.result_of("child", child)
         if job.id.startswith("reader"):
             return job.results_of("others", ["waiting", "waiting too"])
@@ -209,20 +207,11 @@ def test_erased_job_stays_until_a_waiting_job_has_read_its_result(jobs, local, t
     assert ids_of(jobs) == ["reader"]
 
 
-@pytest.mark.parametrize("signals", [[], ["start"], ["start", "read"]], ids=len)
-def test_erasure_reaches_the_jobs_that_a_job_has_started(jobs, local, tenant, signals):
-    parent, other = jobs.handle(tenant.ask("parent")), jobs.start("task", id="parent too")
-    for signal in signals:
-        parent.signal(signal)
-    local.run()
+def test_erasure_leaves_the_jobs_that_a_job_has_started(jobs, local, tenant):
+    assert jobs.handle(tenant.ask("parent")).result() == "secret"
     concoord.remove(tenant, erase=True, wait=True)
-    for signal in "start", "read":
-        other.signal(signal)
-        if signal not in signals:
-            parent.signal(signal)
-        local.advance(minutes=1)
-    assert ids_of(jobs) == ["child of parent too", "parent too"]
-    assert jobs.counts()["totals"]["done"] == 4
+    local.advance(minutes=1)
+    assert ids_of(jobs) == ["child of parent"]
 
 
 def test_erasure_reaches_more_jobs_than_one_step_handles(jobs, local, tenant):

@@ -1,6 +1,7 @@
 """A queue forgets the jobs that an erasure has deleted from the backup that it comes from."""
 
 import datetime
+from unittest.mock import Mock
 
 import pytest
 
@@ -55,6 +56,27 @@ def test_missing_job_blocks_nothing_and_is_forgotten(objects, queue, state):
     assert [it["id"] for it in taken + take(queue, "new")] == ["kept"]
     assert queue.counts()["tasks"] == {"task": {"running": 1}}
     assert objects.names(StoredJob) == ["q/kept"]
+
+
+def test_new_worker_counts_no_large_state_but_the_running_jobs(objects, queue, monkeypatch):
+    for name in "running", "ready", "kept":
+        queue.start("task", id=name, key="key")
+    take(queue, "old")
+    vanish(objects, "running", "ready")
+    monkeypatch.setattr(_jobrecount, "CHECKED_MAX", 1)
+    monkeypatch.setattr(concoord, "count", counting := Mock(wraps=concoord.count))
+    taken = take(queue, "new")
+    objects.advance(1)
+    assert [it["id"] for it in taken + take(queue, "new")] == ["kept"]
+    assert {it.args[2] for it in counting.call_args_list} == {"running"}
+
+
+def test_missing_job_of_a_long_line_holds_up_no_other(objects, queue, monkeypatch):
+    for name in "gone", "kept":
+        queue.start("task", id=name, key="key")
+    vanish(objects, "gone")
+    monkeypatch.setattr(_jobrecount, "CHECKED_MAX", 1)
+    assert [it["id"] for it in take(queue, "new") + take(queue, "new")] == ["kept"]
 
 
 def test_queue_whose_jobs_are_all_missing_can_be_removed(objects, queue):

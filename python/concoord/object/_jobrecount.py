@@ -10,13 +10,16 @@ from typing import Any
 
 import concoord
 from concoord.object._joblines import count
-from concoord.object._jobterms import STATES, Place
+from concoord.object._jobterms import RUNNING, STATES, Place
 
 Counters = dict[str, dict[str, int]]
 """For each task, the number of its jobs in each state."""
 
-CHECKED_MAX = 100_000
-"""A method can't count more jobs than this, so the check passes over a state that has more."""
+CHECKED_MAX = 1000
+"""The check passes over a state with so many jobs, because each worker that starts pays for it."""
+
+RUNNING_CHECKED_MAX = 100_000
+"""Missing jobs that count as running hold up others. So these get the limit of `concoord.count`."""
 
 READ_MAX = 200
 """One timer of a `Recount` reads so many jobs."""
@@ -26,7 +29,8 @@ def wrong_state(index: concoord.Index, counters: Counters) -> str | None:
     """Return a state for which the current queue counts more jobs than exist."""
     for state in STATES:
         total = sum(it.get(state, 0) for it in counters.values())
-        if 0 < total < CHECKED_MAX and concoord.count(index, concoord.object_name(), state) < total:
+        limit = RUNNING_CHECKED_MAX if state == RUNNING else CHECKED_MAX
+        if 0 < total < limit and concoord.count(index, concoord.object_name(), state) < total:
             return state
     return None
 

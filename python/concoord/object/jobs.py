@@ -129,8 +129,7 @@ class Jobs:
 
         `encoded` is `concoord.encode((args, kwargs))`, and replaces those two. `kwargs` may then
         have the `trace` that the job continues, and an `origin`. Jobs with the same origin have the
-        same step keys, so one that is started again after a restore repeats no payment. With a
-        `creator`, which `take` gives to workers, the job is erased with the starter of that job.
+        same step keys, so one that is started again after a restore repeats no payment.
         """
         return self._start({}, task, args, kwargs, id, delay, priority, key, per_key, encoded)
 
@@ -520,9 +519,6 @@ class Jobs:
             fields["trace"] = kwargs["trace"][:TRACE_CHARS_MAX]
         if encoded is not None and kwargs and isinstance(kwargs.get("origin"), str):
             fields["origin"] = kwargs["origin"][:ORIGIN_CHARS_MAX]
-        if encoded is not None and kwargs and (creator := kwargs.get("creator")):
-            name, identity = creator
-            links = concoord.get(StoredJob, name).links(identity)
         queue = concoord.get(type(self), concoord.object_name())
         self._move(_job(id).start(queue, self.totals["started"], delay, fields | links), "started")
         return id

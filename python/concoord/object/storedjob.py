@@ -79,8 +79,11 @@ REPLIES_BYTES_MAX = 4 << 20
 READ_SECONDS = 60
 """Such a job is kept for at least this time."""
 
-NEEDED_SECONDS, ERASED_NEEDED_SECONDS = 3600, 60
-"""A job whose result another one still needs is kept for this much longer."""
+NEEDED_SECONDS = 3600
+"""While another job waits for the result of an expired job, that job checks again at this rate."""
+
+ERASED_NEEDED_SECONDS = 60
+"""Replaces `NEEDED_SECONDS` if the starter of the job was erased, so that its data goes soon."""
 
 REFUSALS_MAX = 30
 """A job dies if no worker fits it for about an hour."""
@@ -105,8 +108,6 @@ class StoredJob:
     """The method of that object that `on_failure` has named, until the job has called it."""
     is_erased = False
     """Whether that object was erased, so that the job is erased when it ends."""
-    creator: str | None = None
-    """The object of the job whose task has started this job, and has passed its starter on."""
     origin: str | None = None
     """What has started the job, if that would start it again after a restore."""
     culprits: tuple[StepKey, ...] = ()
@@ -185,7 +186,6 @@ class StoredJob:
         outcomes = list(self.steps.all())
         move = self._enter(RUNNING, time_limit(policy["time_limit"], outcomes), "_time_out")
         self.timers.append(concoord.call_when_lost(concoord.caller().session, "_lose"))
-        is_linked = self.starter or self.is_erased
         return move, {
             "id": self.id,
             "task": self.task,
@@ -196,23 +196,10 @@ class StoredJob:
             "identity": self._identity(),
             "arguments": self.steps.value("arguments"),
             "outcomes": list(map(tuple, outcomes)),
-            "creator": (concoord.object_name(), self._identity()) if is_linked else None,
             "waits": list(self.steps.waits),
             "size": self.steps.size,
             "trace": self.trace,
         }
-
-    @concoord.internal
-    @concoord.readonly
-    def links(self, identity: str) -> dict[str, Any]:
-        """Return the attributes by which a job that this job starts is erased with its starter.
-
-        A task may start a job in another cluster, where its own id names another job.
-        """
-        if self.state is None or identity != self._identity():
-            return {}
-        name = concoord.object_name()
-        return {"starter": self.starter, "is_erased": self.is_erased, "creator": name}
 
     @concoord.internal
     @concoord.readonly
@@ -488,11 +475,7 @@ class StoredJob:
 
     @concoord.atomic
     def _expire(self) -> None:
-        readers = self._parents()
-        if self.is_erased and self.creator:
-            # That job may have yet to ask for the result, under a name that nobody knows.
-            readers.append((concoord.get(StoredJob, self.creator), ""))
-        if any(reader.needs_children(wait) for reader, wait in readers):
+        if any(parent.needs_children(wait) for parent, wait in self._parents()):
             seconds = ERASED_NEEDED_SECONDS if self.is_erased else NEEDED_SECONDS
             self._set_timer(seconds, "_expire")
             return

@@ -223,9 +223,7 @@ def start_arguments(
     if per_key is not None:
         arguments["per_key"] = per_key
     facts = {"trace": tracing.context()}
-    if run := current.get():
-        facts["creator"] = run.lease.taken["creator"]
-    if given is not None and run and run.is_in_step:
+    if given is not None and (run := current.get()) and run.is_in_step:
         # The new job's step keys derive from this origin. The same id may later be used for another
         # job, so the origin also covers the task and the arguments.
         job = hashlib.sha256(repr((given, task, encoded)).encode()).hexdigest()
