@@ -108,10 +108,7 @@ def in_plain_pool(function, *args):
 
 
 def in_threads(job):
-    """Do `main`, and then a step in a pool without context, whose function has such a pool too.
-
-    If the next try of that step begins in the same run, the job is refused.
-    """
+    """Do `main`, and then a step in a pool without context, whose function has such a pool too."""
     finish(main(job))
     rng = random.Random(job.id)
     inner = functools.partial(in_plain_pool, function_of(job, block, "c.in", 0, ["step"]))

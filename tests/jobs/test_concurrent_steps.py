@@ -324,12 +324,109 @@ def test_next_try_never_ships_what_a_pool_has_refunded(jobs, local, pool, backof
     task = deploy(jobs, lambda job: in_plain_pool(job.step, "order", order, job), backoff=backoff)
     handle = task.start()
     local.advance(1)
-    assert (ship.call_count, refund.call_count) == (1, 1)
-    if has_context or backoff:
-        assert handle.result() == ("paid", "paid")
-    else:
-        with pytest.raises(JobFailedError, match=r"with the name 'ship'.*copy_context"):
-            handle.result()
+    assert (handle.result(), ship.call_count, refund.call_count) == (("paid", "paid"), 1, 1)
+
+
+@pytest.mark.parametrize("backoff", [0, 60])
+@pytest.mark.parametrize("is_left_running", [False, True])
+def test_next_try_replays_the_steps_of_a_plain_pool(jobs, local, pool, backoff, is_left_running):
+    def slowly():
+        if is_left_running and not backoff:
+            until(lambda: rest.call_count == 2)
+        return "shipped"
+
+    def order(job):
+        pending = pool.submit(job.step, "ship", ship)
+        until(lambda: ship.called if is_left_running else pending.done())
+        return rest(), pending.result()
+
+    ship, rest = Mock(side_effect=slowly), flaky(OSError())
+    handle = deploy(jobs, lambda job: job.step("order", order, job), backoff=backoff).start()
+    assert (settle(local, handle), ship.call_count) == (("paid", "shipped"), 1)
+
+
+@pytest.mark.parametrize("backoff", [0, 60])
+@pytest.mark.parametrize("is_in_pool", [False, True])
+def test_step_of_a_plain_pool_makes_no_try_after_the_refund(jobs, local, pool, backoff, is_in_pool):
+    calls = []
+
+    def ship(job):
+        calls.append("ship")
+        # Without a pause, the step goes on until the task has had the time to refund.
+        if not backoff:
+            has_refunded.wait(0.2)
+        raise OSError
+
+    def order(job):
+        pool.submit(job.step_with(backoff=backoff), "ship", ship, job)
+        until(lambda: bool(job._run._waiting if backoff else calls))
+        raise OSError
+
+    def task(job):
+        call = job.step_with(attempts=1), "order", order, job
+        with contextlib.suppress(OSError):
+            in_plain_pool(*call) if is_in_pool else call[0](*call[1:])
+        job.step("refund", lambda: (calls.append("refund"), has_refunded.set()))
+        pool.shutdown()
+
+    has_refunded = threading.Event()
+    handle = deploy(jobs, task).start()
+    local.run()
+    assert handle.status() == ("sleeping" if backoff else "done")
+    settle(local, handle)
+    assert calls == ["ship"] * (1 if backoff else 3) + ["refund"]
+
+
+def test_steps_of_one_plain_pool_fail_together(jobs):
+    def fail():
+        barrier.wait(60)
+        raise OSError
+
+    def task(job):
+        with ThreadPoolExecutor(3) as pool:
+            pending = [pool.submit(job.step, it, fail) for it in "abc"]
+        return [type(it.exception()).__name__ for it in pending]
+
+    barrier = threading.Barrier(3)
+    assert deploy(jobs, task, max_attempts=1).start().result() == ["OSError"] * 3
+
+
+def test_shielded_step_keeps_its_result_when_its_outer_step_is_cancelled(jobs):
+    async def task(job):
+        async def pay():
+            calls.append("pay")
+            await asyncio.to_thread(until, lambda: job._run.ledger.failed or len(calls) > 1)
+            return "paid"
+
+        async def fail_once():
+            await asyncio.to_thread(until, lambda: bool(calls))
+            check()
+
+        async with asyncio.TaskGroup() as group:
+            order = group.create_task(
+                job.step("order", lambda: asyncio.shield(job.step("pay", pay)))
+            )
+            group.create_task(fail_once())
+        return order.result()
+
+    calls, check = [], flaky(OSError())
+    assert (deploy(jobs, task).start().result(), calls) == ("paid", ["pay"])
+
+
+def test_time_outs_in_a_plain_pool_have_no_effect_until_they_get_the_context(jobs):
+    def task(job):
+        with ThreadPoolExecutor() as pool:
+            calls = [(job.timeout, f"t-{it}", 600, pay, it) for it in "ab"]
+            pending = [pool.submit(context().run, *it) for it in calls]
+        return [it.result() for it in pending]
+
+    pay, context = Mock(side_effect=str.upper), contextvars.Context
+    handle = deploy(jobs, task).start()
+    with pytest.raises(JobFailedError, match=r"job.timeout for 't-.*copy_context"):
+        handle.result()
+    assert not pay.called
+    context = contextvars.copy_context
+    assert (handle.retry(), handle.result(), pay.call_count) == (True, ["A", "B"], 2)
 
 
 def test_thread_without_context_can_not_repeat_a_failed_step(jobs):
@@ -353,11 +450,11 @@ def test_step_does_not_repeat_the_final_failure_of_a_step_in_its_pool(jobs):
     assert order.call_count == 1
 
 
-def test_step_is_refused_if_it_may_belong_to_a_time_out_in_another_pool(jobs):
+def test_step_is_refused_if_it_may_belong_to_a_time_out(jobs):
     ship = flaky()
 
     def task(job):
-        in_plain_pool(job.timeout, "limit", 60, in_plain_pool, job.step, "ship", ship)
+        job.timeout("limit", 60, in_plain_pool, job.step, "ship", ship)
 
     with pytest.raises(JobFailedError, match=r"asks for 'ship' .*copy_context"):
         deploy(jobs, task).start().result()

@@ -312,7 +312,7 @@ def test_new_step_waits_for_an_earlier_asyncio_time_out_to_recur(jobs, monkeypat
 
 
 @pytest.mark.parametrize("is_beside", [False, True])
-def test_task_that_ends_without_a_stored_step_is_noticed(jobs, local, is_beside):
+def test_task_that_ends_without_a_stored_step_gets_a_warning(jobs, is_beside):
     async def task(job):
         beside = [job.step("pack", asyncio.sleep, 0.05)] if is_beside else []
         if job.attempt == 1:
@@ -325,11 +325,21 @@ def test_task_that_ends_without_a_stored_step_is_noticed(jobs, local, is_beside)
         await job.step("cancel", int)
 
     handle = deploy(jobs, task).start()
-    local.run()
-    shown = jobs.show(handle.id)
-    # A step that has run beside others may be removed from the code.
-    state, text = ("done", shown["warnings"][0]) if is_beside else ("sleeping", shown["waits_for"])
-    assert (shown["state"], "ended without the stored step 'cancel'" in text) == (state, True)
+    handle.result()
+    assert "ended without the stored step 'cancel'" in jobs.show(handle.id)["warnings"][0]
+
+
+def test_task_may_return_early_when_its_work_is_done(jobs, local):
+    def task(job):
+        if pay.called:
+            return "paid before"
+        job.step("pay", pay)
+        return job.sleep("nap", 60)
+
+    pay = flaky()
+    handle = deploy(jobs, task).start()
+    local.advance(61)
+    assert handle.result() == "paid before"
 
 
 def test_step_that_sleeps_is_called_once(jobs, local, either):
@@ -644,7 +654,8 @@ def test_inner_steps_retry_by_themselves_and_the_next_try_replays_them(
     assert not jobs.show(handle.id)["warnings"]
 
 
-@pytest.mark.parametrize(("has_context", "backoff"), [(True, 0), (False, 0.05)])
+@pytest.mark.parametrize("has_context", [False, True])
+@pytest.mark.parametrize("backoff", [0, 0.05])
 def test_inner_steps_may_run_in_a_pool(jobs, local, has_context, backoff):
     parts = {"a": flaky(), "b": flaky(OSError())}
     parse = flaky(ValueError())

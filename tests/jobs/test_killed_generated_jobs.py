@@ -5,7 +5,6 @@
 
 import contextlib
 import random
-import re
 import subprocess
 import sys
 from pathlib import Path
@@ -64,7 +63,7 @@ def test_no_step_runs_after_its_task_has_seen_its_failure(tmp_path, seed):
 
     def have_ended():
         for dead in jobs.find("dead")["jobs"]:
-            assert re.match(r"the worker has died|.*name 'c\.in.*copy_context", dead["error"])
+            assert dead["error"].startswith("the worker has died")
             ended.add(dead["id"])
         return jobs.counts()["states"]["done"] + len(ended) == JOBS
 

@@ -3,6 +3,8 @@
 # ruff: noqa: F811 - fixtures
 
 import asyncio
+import contextlib
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from support.local_tasks import deploy, flaky, jobs, local  # noqa: F401
@@ -69,6 +71,30 @@ def test_job_takes_the_branch_that_it_has_taken(jobs, local, attempts, history, 
     handle = old_job(jobs, local, deploy(jobs, task), history)
     assert (handle.result(), (ship.call_count, refund.call_count)) == (result, calls)
     assert not jobs.show(handle.id)["warnings"]
+
+
+@pytest.mark.parametrize(
+    ("history", "result", "calls"),
+    [
+        ([FAILED, FAILED, SHIPPED], SHIPPED, 0),
+        ([FAILED, FAILED, FAILED, REFUNDED], REFUNDED, 0),
+        ([FAILED], "paid", 1),
+    ],
+)
+def test_loop_in_a_plain_pool_goes_on_after_old_failures(jobs, local, history, result, calls):
+    def loop(job):
+        for _ in range(3):
+            with contextlib.suppress(OSError):
+                return job.step("ship", ship)
+        return job.step("refund", int)
+
+    def task(job):
+        with ThreadPoolExecutor() as pool:
+            return pool.submit(loop, job).result()
+
+    ship = flaky()
+    handle = old_job(jobs, local, deploy(jobs, task), history)
+    assert (handle.result(), ship.call_count) == (result, calls)
 
 
 def test_step_has_only_the_tries_that_are_left(jobs, local):

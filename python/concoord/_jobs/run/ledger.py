@@ -59,7 +59,7 @@ INNER = "inner"
 """The mark of a result whose step was asked for by the function of another step."""
 
 
-class UnclearNameError(Exception):
+class NameWithoutContextError(Exception):
     """A name is used twice, and at least once by a thread without the task's context."""
 
 
@@ -77,7 +77,7 @@ class Ask:
     """Whether the asking thread lacks the task's context variables, as the threads of a pool do.
 
     Nothing tells which code has started such a thread. So the step counts as a step of the task
-    itself, and no other ask may have its name.
+    itself, and its name has one outcome.
     """
     asked: int
     """When the task asked. This is a tick of the ledger's logical clock."""
@@ -207,19 +207,40 @@ class Ledger:
         new = Ask(name, kind, former_name, branch, within, lacks_context, asked=tick, began=tick)
         for each in new.names:
             check_name("the name of a step", each)
-            last = self._holder_of(each)
-            if last and (last.lacks_context or lacks_context):
-                raise UnclearNameError(each)
-            if last and not last.has_failed:
-                raise self.duplicate(each)
-        if last := self._holder_of(name):
-            new.nth = last.nth + 1
+        new.nth = self._next_use(name, lacks_context=lacks_context)
+        if former_name is not None:
+            self._next_use(former_name, lacks_context=lacks_context)
         self.look_up(new)
         for each in new.names:
             self._holders.setdefault(each, []).append(new)
         self._asks.append(new)
         self.open.add(new)
         return new
+
+    def _next_use(self, name: str, *, lacks_context: bool) -> int:
+        """Return the `Ask.nth` of a new ask with this name. Raise an error if the name is taken."""
+        last = self._holder_of(name)
+        if last is None:
+            return 0
+        if last.lacks_context or lacks_context:
+            is_earlier = self._may_be_of_earlier_try(last)
+            is_old = old_versions.is_failure(last.outcome)
+            if is_earlier and lacks_context and not is_old and last not in self.open:
+                return 0
+            if is_earlier or not is_old:
+                raise NameWithoutContextError(name)
+        if not last.has_failed:
+            raise self.duplicate(name)
+        return last.nth + 1
+
+    def _may_be_of_earlier_try(self, ask: Ask) -> bool:
+        """Return whether an ask lacks the context, and came in a try that its step now repeats."""
+        steps = (it for it in list(self.open) if it.is_retrying)
+        return ask.lacks_context and any(it.asked < ask.asked < it.began for it in steps)
+
+    def is_left_running(self, name: str) -> bool:
+        """Return whether a failed try may have left an ask with this name, which has not ended."""
+        return any(it.name == name and self._may_be_of_earlier_try(it) for it in list(self.open))
 
     def look_up(self, ask: Ask) -> None:
         """Give an ask its stored outcome, or else the number of its earlier tries."""

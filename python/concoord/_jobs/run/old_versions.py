@@ -45,6 +45,11 @@ def is_pause(step: Step) -> bool:
     return step.kind == SLEEP and PAUSE_NAME.search(step.name) is not None
 
 
+def is_failure(outcome: Step | None) -> bool:
+    """Return whether these releases have stored this failure. Any thread may reuse its name."""
+    return outcome is not None and outcome.nth is not None and not outcome.tries
+
+
 def skip_failed_tries(
     step: A_contra, options: Mapping[str, Any] | None, waits: list[str], ledger: _Ledger[A_contra]
 ) -> None:

@@ -96,6 +96,7 @@ class _Contest:
 
     async def _produce(self, step: Ask) -> BaseException | None:
         run = self._run
+        run.require_context(step)
         await run.admit(step)
         has_run_before = any(it.name.startswith(f"{step.name}/") for it in run.ledger.stored)
         patience = POLL_SECONDS if has_run_before else CHECK_SECONDS

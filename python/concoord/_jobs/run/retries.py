@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from concoord._jobs.run.ledger import Ask, Ledger
 
 ATTEMPTS_MIN = 3
-"""The least default of `job.step_with`, which so retries even in a task that has one attempt."""
+"""Unless it is given `attempts`, `job.step_with` has at least so many, whatever its task has."""
 
 
 class Retries(NamedTuple):
@@ -27,7 +27,7 @@ class Retries(NamedTuple):
     backoff: float
     max_backoff: float
 
-    def changed(self, options: Mapping[str, Any]) -> Retries:
+    def with_options(self, options: Mapping[str, Any]) -> Retries:
         """Return the retries of a step of this task, given the options of `job.step_with`."""
         return self._replace(attempts=max(self.attempts, ATTEMPTS_MIN))._replace(**options)
 

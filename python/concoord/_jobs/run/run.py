@@ -43,7 +43,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 from concoord._client import tracing
 from concoord._jobs.run import branches, failures, old_versions, retries, step_threads
 from concoord._jobs.run.branches import Branch, Ending, Race
-from concoord._jobs.run.ledger import Ask, Ledger, UnclearNameError
+from concoord._jobs.run.ledger import Ask, Ledger, NameWithoutContextError
 from concoord._jobs.run.losers import Losers
 from concoord._jobs.run.scheduler import LoopScheduler
 from concoord._jobs.values import encoded_result, read_stored, value_of
@@ -212,7 +212,7 @@ class Run:
         if step.outcome:
             names = self.lease.taken["waits"]
             old_versions.skip_failed_tries(step, options, names, self.ledger)
-        rule = self.retries if options is None else self.retries.changed(options)
+        rule = self.retries if options is None else self.retries.with_options(options)
         return await self.perform(step, lambda it: self.work(it, function), rule)
 
     async def wait(self, wait: Wait, *, is_deadline: bool = False) -> Ending:
@@ -337,6 +337,7 @@ class Run:
         lacks_context = self._lacks_context
         if lacks_context:
             await self._rule_out_races(name)
+            await self._wait_while(lambda: self.ledger.is_left_running(name))
         running = _running.get()
         within = running.step if running else None
         try:
@@ -347,11 +348,11 @@ class Run:
                 step = self.ledger.begin(
                     name, kind, former_name, within, lacks_context=lacks_context
                 )
-        except UnclearNameError as error:
+        except NameWithoutContextError as error:
             text = (
                 f"the task has two steps with the name {error.args[0]!r}, and one is in a thread "
-                "without the task's context. Give each step its own name. If this is an inner "
-                f"step, or repeats a failed step, give the thread the context, {CONTEXT_EXAMPLE}"
+                "without the task's context. Give each step its own name. If this repeats a "
+                f"failed step, give the thread the context, {CONTEXT_EXAMPLE}"
             )
             self._decline(Objection(text, is_in_step=True))
         # Only asyncio has groups of steps that are asked for together: each run asks for all steps
@@ -379,6 +380,18 @@ class Run:
         )
         self._decline(Objection(text, is_in_step=True))
 
+    def require_context(self, race: Ask) -> None:
+        """Refuse a new race in a thread without context.
+
+        The next step of its pool would be refused anyway, and would cut the race's functions off.
+        """
+        if race.lacks_context:
+            text = (
+                f"a thread without the task's context calls job.race or job.timeout for "
+                f"{race.name!r}. Give the thread the context, {CONTEXT_EXAMPLE}"
+            )
+            self._decline(Objection(text, is_in_step=True))
+
     async def perform(self, step: Ask, produce: Produce, rule: Retries | None = None) -> Ending:
         """Return the stored outcome of a step, or else call `produce` for each of its tries."""
         stored = step.outcome
@@ -391,6 +404,8 @@ class Run:
                 if step.is_retrying and rule:
                     await self._pause(step, rule.pause_after(step.tries))
                 error = await produce(step)
+            if error is not None and not stored and step.kind == STEP:
+                await self._let_possible_parts_end(step)
             if error is None:
                 value, error = self._read(step.outcome, is_in_step=step.within is not None)
         except BaseException as raised:
@@ -401,6 +416,19 @@ class Run:
         if isinstance(error, JobInterrupted) and self.lease.phase >= Phase.INTERRUPTED:
             await self._interrupt()
         return Ending(value, error)
+
+    async def _let_possible_parts_end(self, step: Ask) -> None:
+        """Hide a stored failure from the task while steps run that the failed step may have begun.
+
+        These are the steps of threads without context. A step waits only for later ones, so no two
+        steps wait for each other. The job may leave its worker while those steps pause: the next
+        run replays the failure, and so never asks for the real inner steps again.
+        """
+        later = [it for it in list(self.ledger.open) if it.asked > step.asked]
+        if parts := {it for it in later if it.lacks_context and it.kind == STEP}:
+            self.ledger.open.discard(step)
+            await self._wait_while(lambda: not self.ledger.open.isdisjoint(parts))
+            await self.check()
 
     async def _pause(self, step: Ask, seconds: float) -> None:
         """Wait for the next try of a step. The job may leave its worker, unless a step encloses it.
@@ -491,7 +519,9 @@ class Run:
                 await self._wait_while(
                     lambda: any(it.is_inside(step) for it in {*self.ledger.open})
                 )
-            self._leave_if_abandoned()
+            # A result is kept even if the outer step was cancelled, since that step may run again.
+            if not isinstance(ending, bytes) or branches.has_lost():
+                self._leave_if_abandoned()
             return await self.conclude(step, ending, {})
         finally:
             self._working.discard(step)
@@ -738,8 +768,10 @@ class Run:
     def _leave_if_abandoned(self) -> None:
         """Interrupt the caller if its race is over, or if its step was cancelled."""
         step = _running_step()
-        if branches.has_lost() or (step and (step.is_cancelled or step.is_abandoned)):
+        if branches.has_lost():
             self._leave(RACE_OVER)
+        if step and (step.is_cancelled or step.is_abandoned):
+            self._leave(f"the task no longer waits for the step {step.name!r}")
 
     def _leave(self, reason: str) -> NoReturn:
         raise asyncio.CancelledError if self.is_in_loop else JobInterrupted(reason)

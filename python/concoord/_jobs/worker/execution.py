@@ -17,7 +17,7 @@ from concoord._client.blocking import finish
 from concoord._jobs.client.fit import MisfitError, check_binding, read_arguments
 from concoord._jobs.run import failures, step_threads
 from concoord._jobs.run.job import AsyncJob, BaseJob, Job
-from concoord._jobs.run.run import Objection, Run, current
+from concoord._jobs.run.run import Run, current
 from concoord._jobs.run.scheduler import LoopScheduler
 from concoord._jobs.values import encoded_result
 from concoord._jobs.worker.lease import Phase, log
@@ -185,14 +185,6 @@ async def _object(run: Run, outcome: Outcome) -> None:
 
 
 async def _finish(run: Run, result: bytes) -> None:
-    if unused := list(run.ledger.unused):
-        run.objection = Objection(
-            f"the task has ended without the stored step {unused[0]!r}. If it has branched on a "
-            "value that is not stored, such as the time, read that value in a step. If you removed "
-            "the step, keep a step of that name whose function does nothing"
-        )
-        await _object(run, result)
-        return
     if skipped := run.ledger.skipped():
         run.warn(f"the task has ended without the stored step {skipped[0].name!r}")
     await _flush(run)
