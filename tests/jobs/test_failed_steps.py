@@ -749,3 +749,38 @@ def test_step_has_the_options_of_its_task_that_it_does_not_change(jobs):
     card = flaky(*(OSError() for _ in range(4)))
     task = deploy(jobs, lambda job: job.step_with(backoff=0)("card", card), max_attempts=5)
     assert task.start().result() == "paid"
+
+
+@pytest.mark.parametrize("form", ["step", "timeout"])
+def test_function_that_awaits_something_cancelled_fails_like_any_other(jobs, form):
+    async def ship():
+        calls.append("ship")
+        future = asyncio.get_running_loop().create_future()
+        future.cancel()
+        await future
+
+    async def task(job):
+        try:
+            await (job.step("ship", ship) if form == "step" else job.timeout("ship", 600, ship))
+        except RuntimeError:
+            await job.step("refund", calls.append, "refund")
+
+    calls = []
+    deploy(jobs, task, max_attempts=3).start().result()
+    assert calls == ["ship", "ship", "ship", "refund"]
+
+
+def test_retry_names_the_final_failure_of_a_renamed_step(jobs, local):
+    def task(job):
+        try:
+            job.step(name, flaky(OSError()), **options)
+        finally:
+            job.wait_for("go")
+
+    name, options = "ship", {}
+    handle = deploy(jobs, task, max_attempts=1).start()
+    local.run()
+    name, options = "send", {"former_name": "ship"}
+    handle.signal("go")
+    with pytest.raises(JobFailedError, match="failed_steps=True"):
+        handle.result()

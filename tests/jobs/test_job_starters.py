@@ -145,6 +145,26 @@ def test_method_is_called_when_its_object_can_be_loaded_again(jobs, local, tenan
     assert tenant.released == ["job"]
 
 
+@pytest.mark.parametrize("changed", [None, lambda self, job, why: None], ids=["gone", "needs more"])
+def test_method_is_called_when_an_upgrade_has_restored_it(jobs, local, tenant, changed):
+    handle = jobs.handle(tenant.ask("job"))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Tenant, "_release", changed)
+        assert handle.cancel()
+        local.advance(minutes=5)
+        assert "'_release'" in jobs.show("job")["warnings"][0]
+    local.advance(minutes=1)
+    assert tenant.released == ["job"]
+
+
+def test_method_may_lose_its_parameter(jobs, local, tenant, monkeypatch):
+    handle = jobs.handle(tenant.ask("job"))
+    monkeypatch.setattr(Tenant, "_release", Tenant._release_all)
+    assert handle.cancel()
+    local.advance(1)
+    assert tenant.released == ["all"]
+
+
 def test_existing_job_must_be_able_to_call_the_method(objects, jobs, local, tenant):
     jobs.start("task", id="waiting for a client")
     for job in "done", "dead", "waiting":

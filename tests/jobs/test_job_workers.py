@@ -113,6 +113,49 @@ def test_inner_step_pauses_on_the_worker(jobs):
     assert attempt["ended"] - attempt["started"] >= 0.09
 
 
+def test_inner_step_does_not_pause_again_after_the_time_limit(jobs):
+    def inner(job):
+        return job.step_with(backoff="1h")("inner", card)
+
+    card = Mock(side_effect=[OSError(), "paid"])
+    task = jobs.task(time_limit=1, backoff=0, max_attempts=20)
+    handle = task(lambda job: job.step("outer", inner, job)).start()
+    with jobs.worker():
+        assert handle.result(15) == "paid"
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_refund_waits_for_a_try_that_has_passed_the_time_limit(jobs, is_async):
+    def ship():
+        if calls:
+            calls.append("failed")
+            raise OSError
+        calls.append("began")
+        until(lambda: "failed" in calls)
+        has_refunded.wait(0.5)
+        calls.append("shipped")
+
+    def refund():
+        calls.append("refund")
+        has_refunded.set()
+
+    def plain(job):
+        with contextlib.suppress(OSError):
+            job.step_with(attempts=1)("ship", ship)
+        job.step("refund", refund)
+
+    async def awaiting(job):
+        with contextlib.suppress(OSError):
+            await job.step_with(attempts=1)("ship", asyncio.to_thread, ship)
+        await job.step("refund", refund)
+
+    calls, has_refunded = [], threading.Event()
+    task = jobs.task(time_limit=1, backoff=0, max_attempts=20)(awaiting if is_async else plain)
+    with jobs.worker():
+        task.start().result(30)
+    assert [it for it in calls if it != "failed"][:3] == ["began", "shipped", "refund"]
+
+
 def test_task_that_waits_for_its_interrupted_thread_does_not_keep_its_slot(jobs):
     def task(job):
         def pay():

@@ -168,7 +168,8 @@ def test_renamed_step_stops_the_job(jobs, local):
     handle.signal("go")
     deploy(jobs, charging(keys, "card"), max_attempts=1)
     local.run()
-    assert "former_name='charge'" in jobs.show(handle.id)["waits_for"]
+    reason = jobs.show(handle.id)["waits_for"]
+    assert ("stored step 'charge'" in reason, "former_name='charge'" in reason) == (True, False)
     deploy(jobs, charging(keys, "card", former_name="charge"))
     local.advance(1)
     assert (handle.status(), len(keys)) == ("done", 1)

@@ -74,7 +74,7 @@ REMIND_SECONDS = 0.5
 """How long a worker has for its `take` before the others are told of the job."""
 
 CLEAN_UP_SECONDS = 60
-"""The time between two tries to reach a starter that can't be loaded, for its `on_failure`."""
+"""The time between two tries to call an `on_failure` whose object or method can't be used."""
 
 Taker = tuple[str, dict[str, int | None]]
 """A worker: its name, and the limit of each of its tasks."""
@@ -463,14 +463,14 @@ class Jobs:
             concoord.wake(command, outcome)
 
     @concoord.internal
-    def clean_up(self, fields: tuple[str, str, str, bool], id: str) -> str | None:
+    def clean_up(self, fields: tuple[str, str, str], id: str) -> str | None:
         """Let a starter call its `on_failure`. If that must wait, return why.
 
         The queue has the timer for the next try, because the job may be deleted meanwhile.
         """
         try:
             starters.clean_up(fields, id)
-        except Exception as error:  # the job must end even if the starter can't be loaded
+        except Exception as error:  # the job must end even if the starter can't be called
             concoord.call_later(CLEAN_UP_SECONDS, "_clean_up", fields, id)
             return str(error)
         return None
@@ -557,7 +557,7 @@ class Jobs:
             self._end_take(command)
 
     @concoord.atomic
-    def _clean_up(self, fields: tuple[str, str, str, bool], id: str) -> None:
+    def _clean_up(self, fields: tuple[str, str, str], id: str) -> None:
         self.clean_up(fields, id)
 
     def _look_for_missing_jobs(self) -> None:

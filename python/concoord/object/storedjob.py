@@ -104,7 +104,7 @@ class StoredJob:
 
     starter: str | None = None
     """Identifies the object whose method has started the job, until that object is erased."""
-    clean_up: tuple[str, str, str, bool] | None = None
+    clean_up: tuple[str, str, str] | None = None
     """The method of that object that `on_failure` has named, until the job has called it."""
     is_erased = False
     """Whether that object was erased, so that the job is erased when it ends."""
@@ -502,7 +502,7 @@ class StoredJob:
         """Let the starter call its `on_failure`, unless it has done so before a retry."""
         fields, self.clean_up = self.clean_up, None
         if fields and (reason := self.queue.clean_up(fields, self.id)):
-            self.warn([f"on_failure is delayed until its object can be used: {reason}"])
+            self.warn([f"on_failure is tried again every minute: {reason}"])
 
     def _report(self, move: Move | None, outcome: str | None = None) -> None:
         if move is not None:

@@ -24,7 +24,6 @@ class CleanUp(NamedTuple):
     class_name: str
     name: str
     method: str
-    takes_id: bool
 
 
 def install(sources: dict[str, bytes]) -> None:
@@ -49,29 +48,27 @@ def current_clean_up(method: object) -> CleanUp:
     if not isinstance(method, str):
         raise TypeError("on_failure needs the name of a method, as a str")
     class_name = scope.current.class_name
-    cls = hosted_class(class_name, "concoord.start_job")
-    if not inspect.isfunction(function := getattr(cls, method, None)):
-        raise AttributeError(f"{class_name} has no method {method!r:.200}")
-    is_static = isinstance(inspect.getattr_static(cls, method), staticmethod)
-    for takes_id in True, False:
-        try:
-            inspect.signature(function).bind(*[None] * (takes_id + (not is_static)))
-        except TypeError:
-            continue
-        return CleanUp(class_name, scope.current.name, method, takes_id)
-    raise TypeError(f"on_failure passes only the id of the job, but {method!r} needs more")
+    _takes_id(hosted_class(class_name, "concoord.start_job"), method)
+    return CleanUp(class_name, scope.current.name, method)
 
 
-def clean_up(fields: tuple[str, str, str, bool], job: str) -> None:
-    """Set a timer in the starter that calls its method, unless that object no longer exists."""
-    class_name, name, method, takes_id = present(fields)
+def clean_up(fields: tuple[str, str, str], job: str) -> None:
+    """Set a timer in the starter that calls its method, unless that object no longer exists.
+
+    Raise an error if an upgrade has removed the method, or has given it further parameters.
+    """
+    class_name, name, method = present(fields)
     running = running_for("concoord.start_job")
-    if (cls := running.hosted_class(class_name)) is not None:
-        args = (job,) if takes_id else ()
-        running.enter(cls, name, lambda: timers.add_timer(running.clock_ms, method, args, {}))
+    if (cls := running.hosted_class(class_name)) is None:
+        return
+
+    def add_timer() -> None:
+        timers.add_timer(running.clock_ms, method, (job,) if _takes_id(cls, method) else (), {})
+
+    running.enter(cls, name, add_timer)
 
 
-def present(fields: tuple[str, str, str, bool]) -> CleanUp:
+def present(fields: tuple[str, str, str]) -> CleanUp:
     """Return the stored fields of a `CleanUp`, with the present name of its class."""
     return CleanUp(_renamed.get(fields[0], fields[0]), *fields[1:])
 
@@ -79,6 +76,20 @@ def present(fields: tuple[str, str, str, bool]) -> CleanUp:
 def erase_self() -> None:
     """Do `concoord.remove_self`, and erase the history and the events of the object, too."""
     running_for("concoord.remove_self").erase_self()
+
+
+def _takes_id(cls: type, method: str) -> bool:
+    """Return whether a method takes the id of a job. Raise an error if no job could call it."""
+    if not inspect.isfunction(function := getattr(cls, method, None)):
+        raise AttributeError(f"{cls.__name__} has no method {method!r:.200}")
+    is_static = isinstance(inspect.getattr_static(cls, method), staticmethod)
+    for takes_id in True, False:
+        try:
+            inspect.signature(function).bind(*[None] * (takes_id + (not is_static)))
+        except TypeError:
+            continue
+        return takes_id
+    raise TypeError(f"on_failure passes only the id of the job, but {method!r} needs more")
 
 
 def _key(class_name: str, name: str) -> str:

@@ -226,7 +226,8 @@ class Job(BaseJob):
         that you leave out, the step has the value of its task, but at least 3 `attempts`.
 
         Args:
-            attempts: How often the step calls its function at most.
+            attempts: After how many tries a failure is final. If the last try is cut off, as when
+                its worker dies, the step gets a further one.
             backoff: The longest sleep after the first failure, as a `Duration`. The time doubles
                 after each further failure.
             max_backoff: The limit of that doubling.

@@ -28,24 +28,29 @@ class Losers:
         """All steps whose functions are running, or are about to run."""
         self.threads: list[StepThreads] = []
         """The threads of the branches that have lost. The worker interrupts them when it stops."""
-        self._futures: list[asyncio.Future[Any]] = []
-        """The calls of `asyncio.to_thread` in which steps were cancelled."""
+        self._futures: list[tuple[str, asyncio.Future[Any]]] = []
+        """The calls of `asyncio.to_thread` in which steps were cancelled, with the steps' names."""
 
     @property
     def are_working(self) -> bool:
         """Whether a loser or a cancelled step still has a running step, or a running thread."""
         if any(it.is_abandoned for it in self.steps.copy()):
             return True
-        return not all(it.done() for it in self._futures)
+        return not all(it.done() for _, it in self._futures)
 
-    def watch(self, work: Awaitable[Any]) -> Awaitable[Any]:
+    def running_names(self) -> set[str]:
+        """Return the names of all steps whose functions or threads are still running."""
+        in_threads = {name for name, it in self._futures[:] if not it.done()}
+        return in_threads | {it.name for it in self.steps.copy() if it.has_begun}
+
+    def watch(self, name: str, work: Awaitable[Any]) -> Awaitable[Any]:
         """Return an awaitable for the work of a step that notes a thread which outlives it."""
-        return _drive(work, self._futures) if inspect.iscoroutine(work) else work
+        return _drive(name, work, self._futures) if inspect.iscoroutine(work) else work
 
 
 @types.coroutine
 def _drive(
-    work: Coroutine[Any, Any, Any], outliving: list[asyncio.Future[Any]]
+    name: str, work: Coroutine[Any, Any, Any], outliving: list[tuple[str, asyncio.Future[Any]]]
 ) -> Generator[Any, Any, Any]:
     """Do `await work`, but keep the future of `asyncio.to_thread` pending until its thread ends.
 
@@ -72,7 +77,7 @@ def _drive(
     except StopIteration as end:
         return end.value
     except asyncio.CancelledError:
-        outliving += left
+        outliving += [(name, it) for it in left]
         left.clear()
         raise
     finally:

@@ -217,8 +217,10 @@ class _Contest:
     def _ending(self, step: Ask, own: Race) -> bytes | BaseException:
         """Return the outcome of the race: the winner's encoded result, or an exception."""
         key, (value, error) = own.wins[0]
-        if isinstance(error, JobInterrupted | asyncio.CancelledError):
+        if isinstance(error, JobInterrupted):
             raise error
+        if isinstance(error, asyncio.CancelledError):
+            return self._run.failure_unless_cancelled(step, error)
         if error is not None:
             return error
         if self._seconds is not None and key == DEADLINE:

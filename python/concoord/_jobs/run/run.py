@@ -136,6 +136,8 @@ class Run:
         """The retries of the task, which its steps have by default."""
         self.threads = step_threads.StepThreads()
         self.losers = Losers()
+        self.earlier: list[Losers] = []
+        """The work of the job's earlier runs on this worker, which a time limit can't stop."""
         self.time_limit = time_limit
         self.objection: Objection | None = None
         self.races: dict[Ask, Race] = {}
@@ -400,10 +402,13 @@ class Run:
         try:
             if stored:
                 error = await self._replay(step, stored)
+            # The pause of an inner step is not stored, and has ended with the earlier run. If it
+            # began anew, it could use up the time limit of each attempt.
+            may_pause = step.within is None
             while step.outcome is None:
-                if step.is_retrying and rule:
+                if step.is_retrying and rule and may_pause:
                     await self._pause(step, rule.pause_after(step.tries))
-                error = await produce(step)
+                error, may_pause = await produce(step), True
             if error is not None and not stored and step.kind == STEP:
                 await self._let_possible_parts_end(step)
             if error is None:
@@ -599,17 +604,31 @@ class Run:
                 if self.is_in_loop:
                     if time.monotonic() - started > BLOCKING_SECONDS:
                         self.warn(f"{step.name!r} blocks the event loop: use asyncio.to_thread")
-                    result = (
-                        await self.losers.watch(result) if inspect.isawaitable(result) else result
-                    )
+                    if inspect.isawaitable(result):
+                        result = await self.losers.watch(step.name, result)
             return encoded_result(f"the result of the step {step.name!r}", result)
-        except (JobInterrupted, asyncio.CancelledError, GeneratorExit):
+        except asyncio.CancelledError as error:
+            return self.failure_unless_cancelled(step, error)
+        except (JobInterrupted, GeneratorExit):
             raise
         except BaseException as error:
             return error
         finally:
             _running.reset(outer)
             current.reset(outer_run)
+
+    def failure_unless_cancelled(self, step: Ask, error: asyncio.CancelledError) -> Exception:
+        """Raise `error` if the step was cancelled. Otherwise return an ordinary exception for it.
+
+        A function also raises `CancelledError` if it awaits something that was cancelled.
+        """
+        task = asyncio.current_task() if self.is_in_loop else None
+        is_stopped = step.is_abandoned or self.lease.phase >= Phase.INTERRUPTED
+        if is_stopped or (task and task.cancelling()):
+            raise error
+        failure = RuntimeError(f"the step {step.name!r} has awaited something that was cancelled")
+        failure.__cause__ = error
+        return failure
 
     async def _wait(
         self, step: Ask, wait: Wait, is_over: Callable[[], Awaitable[bool]] | None = None
@@ -707,16 +726,26 @@ class Run:
         # This comes after the waits above, because a cancellation needs a few iterations of the
         # event loop to reach its step.
         await self.let_losers_end()
+        if self.earlier:
+            await self._wait_while(self._is_failed_step_running)
         self.ledger.begin_work(step)
         if unused := list(self.ledger.unused):
             self.ledger.unused.clear()
             self.object_to(
                 f"the step {step.name!r} is new, but the task has skipped the stored step "
-                f"{unused[0]!r}. If a time-out or a race caused that, use job.timeout or "
-                f"job.race. If you renamed the step, pass former_name={unused[0]!r}, and wrap a "
-                "function that accepts that keyword in a lambda"
+                f"{unused[0]!r}. Deploy code that takes the job's earlier branch. If a time-out or "
+                "a race caused this, use job.timeout or job.race. Only if both names mean the same "
+                "work, pass the old one as former_name"
             )
         await self.flush()
+
+    def _is_failed_step_running(self) -> bool:
+        """Return whether a step has failed, although an earlier run is still in one of its tries.
+
+        That try may yet ship, so no refund must begin.
+        """
+        running = {name for it in self.earlier for name in it.running_names()}
+        return any(running.intersection(it.names) for it in self.ledger.failed[:])
 
     async def _let_others_catch_up(self, step: Ask) -> None:
         """Let other asyncio tasks and race branches replay their stored steps before a new step."""

@@ -210,7 +210,7 @@ async def _fail(run: Run, error: BaseException) -> None:
         _error_line(run, error),
         failures.user_traceback(error),
         retried,
-        [(it.name, it.nth) for it in culprits],
+        [(it.outcome.name, it.nth) for it in culprits if it.outcome],
         is_fatal=bool(culprits) or failures.is_fatal(error),
     )
 

@@ -89,6 +89,8 @@ class Worker:
         self._ends_processes = False
         self._overdue: weakref.WeakSet[StepThreads] = weakref.WeakSet()
         """The threads of the runs that were cut off, and of the losers of races."""
+        self._cut_runs: weakref.WeakSet[Run] = weakref.WeakSet()
+        """The runs that were cut off. A thread that is still in a step keeps its run in here."""
 
     def stop(self, error: BaseException | None = None) -> None:
         """Make `run` return, or raise `error`. A second call ends the grace period. Thread-safe."""
@@ -271,6 +273,8 @@ class Worker:
     def _begin(self, taken: dict[str, Any]) -> None:
         loop, task = asyncio.get_running_loop(), self._tasks[taken["task"]]
         run = task._new_run(JobLease(self._client, taken, self._stores))  # noqa: SLF001 - of this package
+        runs = *self._cut_runs, *self._running.values()
+        run.earlier = [it.losers for it in runs if it.lease.taken["identity"] == taken["identity"]]
         self._warn_once(task, run)
         work: asyncio.Future[None]
         if task.is_async:
@@ -299,6 +303,7 @@ class Worker:
         """
         run.lease.enter(Phase.LEFT)
         self._overdue.add(run.threads)
+        self._cut_runs.add(run)
         if isinstance(scheduler := run.lease.scheduler, LoopScheduler):
             scheduler.cancel()
 
