@@ -43,7 +43,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 from concoord._client import tracing
 from concoord._jobs.run import branches, failures, old_versions, retries, step_threads
 from concoord._jobs.run.branches import Branch, Ending, Race
-from concoord._jobs.run.ledger import Ask, Ledger, UnclearNameError
+from concoord._jobs.run.ledger import Ask, Ledger, NameWithoutContextError
 from concoord._jobs.run.losers import Losers
 from concoord._jobs.run.scheduler import LoopScheduler
 from concoord._jobs.values import encoded_result, read_stored, value_of
@@ -136,6 +136,8 @@ class Run:
         """The retries of the task, which its steps have by default."""
         self.threads = step_threads.StepThreads()
         self.losers = Losers()
+        self.earlier: list[Losers] = []
+        """The work of the job's earlier runs on this worker, which a time limit can't stop."""
         self.time_limit = time_limit
         self.objection: Objection | None = None
         self.races: dict[Ask, Race] = {}
@@ -212,7 +214,7 @@ class Run:
         if step.outcome:
             names = self.lease.taken["waits"]
             old_versions.skip_failed_tries(step, options, names, self.ledger)
-        rule = self.retries if options is None else self.retries.changed(options)
+        rule = self.retries if options is None else self.retries.with_options(options)
         return await self.perform(step, lambda it: self.work(it, function), rule)
 
     async def wait(self, wait: Wait, *, is_deadline: bool = False) -> Ending:
@@ -337,6 +339,7 @@ class Run:
         lacks_context = self._lacks_context
         if lacks_context:
             await self._rule_out_races(name)
+            await self._wait_while(lambda: self.ledger.is_left_running(name))
         running = _running.get()
         within = running.step if running else None
         try:
@@ -347,11 +350,11 @@ class Run:
                 step = self.ledger.begin(
                     name, kind, former_name, within, lacks_context=lacks_context
                 )
-        except UnclearNameError as error:
+        except NameWithoutContextError as error:
             text = (
                 f"the task has two steps with the name {error.args[0]!r}, and one is in a thread "
-                "without the task's context. Give each step its own name. If this is an inner "
-                f"step, or repeats a failed step, give the thread the context, {CONTEXT_EXAMPLE}"
+                "without the task's context. Give each step its own name. If this repeats a "
+                f"failed step, give the thread the context, {CONTEXT_EXAMPLE}"
             )
             self._decline(Objection(text, is_in_step=True))
         # Only asyncio has groups of steps that are asked for together: each run asks for all steps
@@ -379,6 +382,18 @@ class Run:
         )
         self._decline(Objection(text, is_in_step=True))
 
+    def require_context(self, race: Ask) -> None:
+        """Refuse a new race in a thread without context.
+
+        The next step of its pool would be refused anyway, and would cut the race's functions off.
+        """
+        if race.lacks_context:
+            text = (
+                f"a thread without the task's context calls job.race or job.timeout for "
+                f"{race.name!r}. Give the thread the context, {CONTEXT_EXAMPLE}"
+            )
+            self._decline(Objection(text, is_in_step=True))
+
     async def perform(self, step: Ask, produce: Produce, rule: Retries | None = None) -> Ending:
         """Return the stored outcome of a step, or else call `produce` for each of its tries."""
         stored = step.outcome
@@ -387,10 +402,15 @@ class Run:
         try:
             if stored:
                 error = await self._replay(step, stored)
+            # The pause of an inner step is not stored, and has ended with the earlier run. If it
+            # began anew, it could use up the time limit of each attempt.
+            may_pause = step.within is None
             while step.outcome is None:
-                if step.is_retrying and rule:
+                if step.is_retrying and rule and may_pause:
                     await self._pause(step, rule.pause_after(step.tries))
-                error = await produce(step)
+                error, may_pause = await produce(step), True
+            if error is not None and not stored and step.kind == STEP:
+                await self._let_possible_parts_end(step)
             if error is None:
                 value, error = self._read(step.outcome, is_in_step=step.within is not None)
         except BaseException as raised:
@@ -401,6 +421,19 @@ class Run:
         if isinstance(error, JobInterrupted) and self.lease.phase >= Phase.INTERRUPTED:
             await self._interrupt()
         return Ending(value, error)
+
+    async def _let_possible_parts_end(self, step: Ask) -> None:
+        """Hide a stored failure from the task while steps run that the failed step may have begun.
+
+        These are the steps of threads without context. A step waits only for later ones, so no two
+        steps wait for each other. The job may leave its worker while those steps pause: the next
+        run replays the failure, and so never asks for the real inner steps again.
+        """
+        later = [it for it in list(self.ledger.open) if it.asked > step.asked]
+        if parts := {it for it in later if it.lacks_context and it.kind == STEP}:
+            self.ledger.open.discard(step)
+            await self._wait_while(lambda: not self.ledger.open.isdisjoint(parts))
+            await self.check()
 
     async def _pause(self, step: Ask, seconds: float) -> None:
         """Wait for the next try of a step. The job may leave its worker, unless a step encloses it.
@@ -491,7 +524,9 @@ class Run:
                 await self._wait_while(
                     lambda: any(it.is_inside(step) for it in {*self.ledger.open})
                 )
-            self._leave_if_abandoned()
+            # A result is kept even if the outer step was cancelled, since that step may run again.
+            if not isinstance(ending, bytes) or branches.has_lost():
+                self._leave_if_abandoned()
             return await self.conclude(step, ending, {})
         finally:
             self._working.discard(step)
@@ -569,17 +604,31 @@ class Run:
                 if self.is_in_loop:
                     if time.monotonic() - started > BLOCKING_SECONDS:
                         self.warn(f"{step.name!r} blocks the event loop: use asyncio.to_thread")
-                    result = (
-                        await self.losers.watch(result) if inspect.isawaitable(result) else result
-                    )
+                    if inspect.isawaitable(result):
+                        result = await self.losers.watch(step.name, result)
             return encoded_result(f"the result of the step {step.name!r}", result)
-        except (JobInterrupted, asyncio.CancelledError, GeneratorExit):
+        except asyncio.CancelledError as error:
+            return self.failure_unless_cancelled(step, error)
+        except (JobInterrupted, GeneratorExit):
             raise
         except BaseException as error:
             return error
         finally:
             _running.reset(outer)
             current.reset(outer_run)
+
+    def failure_unless_cancelled(self, step: Ask, error: asyncio.CancelledError) -> Exception:
+        """Raise `error` if the step was cancelled. Otherwise return an ordinary exception for it.
+
+        A function also raises `CancelledError` if it awaits something that was cancelled.
+        """
+        task = asyncio.current_task() if self.is_in_loop else None
+        is_stopped = step.is_abandoned or self.lease.phase >= Phase.INTERRUPTED
+        if is_stopped or (task and task.cancelling()):
+            raise error
+        failure = RuntimeError(f"the step {step.name!r} has awaited something that was cancelled")
+        failure.__cause__ = error
+        return failure
 
     async def _wait(
         self, step: Ask, wait: Wait, is_over: Callable[[], Awaitable[bool]] | None = None
@@ -677,16 +726,26 @@ class Run:
         # This comes after the waits above, because a cancellation needs a few iterations of the
         # event loop to reach its step.
         await self.let_losers_end()
+        if self.earlier:
+            await self._wait_while(self._is_failed_step_running)
         self.ledger.begin_work(step)
         if unused := list(self.ledger.unused):
             self.ledger.unused.clear()
             self.object_to(
                 f"the step {step.name!r} is new, but the task has skipped the stored step "
-                f"{unused[0]!r}. If a time-out or a race caused that, use job.timeout or "
-                f"job.race. If you renamed the step, pass former_name={unused[0]!r}, and wrap a "
-                "function that accepts that keyword in a lambda"
+                f"{unused[0]!r}. Deploy code that takes the job's earlier branch. If a time-out or "
+                "a race caused this, use job.timeout or job.race. Only if both names mean the same "
+                "work, pass the old one as former_name"
             )
         await self.flush()
+
+    def _is_failed_step_running(self) -> bool:
+        """Return whether a step has failed, although an earlier run is still in one of its tries.
+
+        That try may yet ship, so no refund must begin.
+        """
+        running = {name for it in self.earlier for name in it.running_names()}
+        return any(running.intersection(it.names) for it in self.ledger.failed[:])
 
     async def _let_others_catch_up(self, step: Ask) -> None:
         """Let other asyncio tasks and race branches replay their stored steps before a new step."""
@@ -738,8 +797,10 @@ class Run:
     def _leave_if_abandoned(self) -> None:
         """Interrupt the caller if its race is over, or if its step was cancelled."""
         step = _running_step()
-        if branches.has_lost() or (step and (step.is_cancelled or step.is_abandoned)):
+        if branches.has_lost():
             self._leave(RACE_OVER)
+        if step and (step.is_cancelled or step.is_abandoned):
+            self._leave(f"the task no longer waits for the step {step.name!r}")
 
     def _leave(self, reason: str) -> NoReturn:
         raise asyncio.CancelledError if self.is_in_loop else JobInterrupted(reason)
