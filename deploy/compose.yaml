@@ -7,6 +7,7 @@ x-replica: &replica
   command:
     - replica
     - --objectname=concoord.object.counter.Counter
+    # At the first start, these three replicas found the cluster, once all of them run.
     - --boot=replica1:14000,replica2:14000,replica3:14000
     - --data-dir=/data/replica
     - --await-upgrade

@@ -20,7 +20,7 @@ metadata:
 spec:
   serviceName: concoord
   replicas: 3
-  # No replica is ready until a majority runs.
+  # No replica is ready until the others run.
   podManagementPolicy: Parallel
   # Before the next pod restarts, DNS caches must have the new address of the last one.
   minReadySeconds: 30
@@ -59,7 +59,7 @@ spec:
             - replica
             - --objectname=concoord.object.counter.Counter
             - --advertise=$(POD).$(DOMAIN):14000
-            # After the first start, write --boot=$(DOMAIN):14000. Then no pod founds a second cluster.
+            # At the first start, these three pods found the cluster, once all of them run.
             - --boot=concoord-0.$(DOMAIN):14000,concoord-1.$(DOMAIN):14000,concoord-2.$(DOMAIN):14000
             - --data-dir=/data/replica
             - --await-upgrade

@@ -45,6 +45,9 @@ def test_tutorial_works_with_sudo_in_an_empty_or_read_only_home_folder(
         machine.run("ann", DOCTEST.format(sudo=sudo), stdin=CODE)
         machine.run("ann", f"{sudo} concoord call __concoordinit__")
     assert "14001" in machine.run("ann", "dig -t txt counterdomain.com @127.0.0.1")
+    # Each replica has noted its members, in a file that belongs to the caller of sudo.
+    folder = ".config/concoord" if home == "true" else "/var/tmp/concoord-*"
+    assert machine.run("ann", f"cat {folder}/keys.members/*").count("cluster") == len(commands)
 
 
 @pytest.mark.parametrize("sudo", ["", "sudo"])

@@ -38,13 +38,11 @@ def ids(status: dict) -> set[str]:
     return {member["id"] for member in status["members"]}
 
 
-def start_stateful_set(pods: Pods, *names: str, only_joins: bool = False) -> None:
+def start_stateful_set(pods: Pods, *names: str) -> None:
     _, stateful_set, _ = yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text())
     command = " ".join(stateful_set["spec"]["template"]["spec"]["containers"][0]["args"])
     command = command.replace("$(DOMAIN)", pods.domain).replace("/data/", "")
     command = command.replace("$(ARCHIVE)", "../archive")
-    if only_joins:
-        command = re.sub(r"--boot=\S+", f"--boot={pods.domain}:14000", command)
     for name in names:
         pods.start(name, command.replace("$(POD)", name))
     pods.wait_until_ready(*names)
@@ -157,7 +155,7 @@ def test_stateful_set_is_restored_from_a_backup(pods: Pods) -> None:
     pods.start(names[0], "snapshot restore backup -p 14001 --data-dir replica")
     pods.wait_until_ready(names[0])
     pods.delete(names[0])
-    start_stateful_set(pods, *names, only_joins=True)
+    start_stateful_set(pods, *names)
     assert len(ids(pods.status())) == 3
     assert pods.run("call getvalue") == "42\n"
 

@@ -123,8 +123,7 @@ def test_folder_from_another_python_and_key_becomes_a_cluster(hosts: Hosts, proj
         env=os.environ | laptop,
         check=True,
     )
-    hosts.start_as_in_guide(2, 1)
-    hosts.start_as_in_guide(0)
+    hosts.start_as_in_guide(2, 1, 0)
     members = hosts.member_ids()
     quotas = hosts.ask_json("quota")
 

@@ -29,9 +29,10 @@ def test_two_hosts_join_the_one_with_the_folder(hosts):
     assert hosts.ask("call", "--class=shop.Cart", "--name=ada", "add", '["jam"]') == "2\n"
 
 
-def test_host_with_the_folder_says_what_to_do_if_the_others_have_founded_a_cluster(hosts):
+def test_two_hosts_wait_for_the_one_with_the_folder(hosts):
     hosts.replicas.append(hosts.spawn("placeholder", "true"))
-    hosts.serve([1, 2])
-    late = hosts.launch(0, "replica", "-b", hosts.bootstrap)
-    hosts.until(lambda: "these are two clusters" in hosts.log(0))
-    assert late.wait(20) != 0
+    early = [hosts.launch(n, "replica", "-b", hosts.bootstrap) for n in (1, 2)]
+    hosts.until(lambda: f"{hosts.addresses[0]} does not answer" in hosts.log(1))
+    hosts.serve([0])
+    assert all("connected" in hosts.line_of(replica) for replica in early)
+    assert hosts.ask("call", "--class=shop.Cart", "--name=ada", "add", '["jam"]') == "2\n"

@@ -43,7 +43,10 @@ class Depot(Cluster):
         (folder / "disk").mkdir()
 
     def open(self, mib, *options, mount=MOUNT, replicas=3):
+        # A cluster is founded only by all replicas in -b.
+        self.addresses, later = self.addresses[:replicas], self.addresses[replicas:]
         self.serve(range(replicas), *options, program=program_after(mount.format(mib=mib)))
+        self.addresses += later
         self.session = self.enter_context(contextlib.closing(concoord.Session(self.bootstrap)))
 
     def parcel(self, name=""):

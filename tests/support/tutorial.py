@@ -85,7 +85,7 @@ def run(code: str) -> None:
 
 
 def await_two_voters() -> None:
-    """Without `-b`, a replica on a slow machine serves alone until its old cluster greets it."""
+    """Wait until both replicas know that both vote."""
 
     def is_whole(port: int) -> bool:
         with suppress(OSError), closing(HTTPConnection("127.0.0.1", port, timeout=5)) as link:

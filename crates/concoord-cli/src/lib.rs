@@ -94,7 +94,7 @@ enum Command {
     ///
     /// Without -b, it creates a cluster, unless one answers at the domain of -n or contacts it as a
     /// former member. With -b, it joins one. Replicas that are all listed in the same -b found a
-    /// cluster together if there is none.
+    /// cluster together, once all of them run.
     Replica(Box<replica::Options>),
     /// Show the members of a cluster and their state
     Status(status::Options),

@@ -77,8 +77,8 @@ use tracing::Level;
 
 use self::base::{Actions, Base, Environment, Exit, Phase, RejoinReason};
 pub use self::events::{
-    Action, CodeAction, Config, Contact, DiskSpace, Event, Limits, NamedStep, QuotaConfig, Rejoin,
-    SavedChanges, StopReason, StoreAction, WorkerAction,
+    Action, CodeAction, Config, Contact, DiskSpace, Event, FormerMembers, Limits, NamedStep,
+    QuotaConfig, Rejoin, SavedChanges, StopReason, StoreAction, WorkerAction,
 };
 use self::health::{
     Copies, Health, Lineage, PlannedChange, RecoveryAction, Verdicts, is_worker_full,
@@ -186,6 +186,7 @@ impl Replica {
             }
             Event::Fenced(result) => base.liveness.set_fence_result(result),
             Event::Unreached(address, refused) => {
+                self.peers.connection_failed(&address, refused, base.facts());
                 membership.connection_failed(&address, refused, base.now(), actions);
                 for id in base.connection_failed(&address, refused, actions) {
                     self.handle_death(id);
@@ -608,6 +609,7 @@ impl Replica {
         // Followers learn the last commit index at the next tick, if no append has carried it
         // before.
         self.base.consensus.broadcast_commit_index();
+        self.peers.remind(self.base.facts(), &mut self.actions);
         if self.base.phase().has_joined() {
             self.tick_member();
         } else {
@@ -956,12 +958,13 @@ impl Replica {
                 let until = Some(facts.now() + facts.config.greeting);
                 self.base.set_phase(Phase::AwaitingGreeting { until });
             }
-            Phase::AwaitingGreeting { until: Some(until) } if facts.now() >= until => {
+            Phase::AwaitingGreeting { until: Some(until) }
+                if facts.now() >= until && self.peers.are_former_members_gone(facts) =>
+            {
                 self.bootstrap();
             }
             Phase::Joining if self.peers.code().is_loading() => {}
             Phase::Joining if self.peers.must_create_cluster(facts) => {
-                self.peers.warn_of_silent_founders(facts, &mut self.actions);
                 self.bootstrap();
             }
             Phase::Joining => {

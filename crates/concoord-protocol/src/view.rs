@@ -414,7 +414,7 @@ impl View {
         }
     }
 
-    /// Whether the cluster still waits for a majority of its founders. It serves no clients then.
+    /// Whether the cluster still waits for one of its founders. It serves no clients then.
     #[must_use]
     pub const fn is_provisional(&self) -> bool {
         !self.founders.is_empty()

@@ -79,7 +79,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Without -b, it starts a new cluster. With -b, it joins an existing one. Replicas \
-                  that are all listed in the same -b found a cluster together if there is none.",
+                  that are all listed in the same -b found a cluster together, once all of them run.",
     after_long_help = EXIT_CODES
 )]
 pub(crate) struct Options {
@@ -664,6 +664,7 @@ fn configure(
     warn_of_tiny_quotas(config.quotas);
     config.learner = options.learner;
     config.stays_alone = options.alone;
+    config.notes_members = !options.alone && options.parent.is_none();
     config.awaits_upgrade = options.await_upgrade;
     config.conversions.may_use_files = options.convert_to_files;
     config.conversions.repeats_calls = options.repeat_calls;

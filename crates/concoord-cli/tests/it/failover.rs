@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use concoord_test::{SOON, until};
-use rustix::process::Signal;
 
 use crate::processes::{
     Host, Load, Replica, bootstrap, check_agreement, client, leader, report, wait_until_all_vote,
@@ -52,23 +51,6 @@ fn first_of_two_replicas_dies_and_returns_then_the_second() {
 #[test]
 fn second_of_two_replicas_dies_and_returns_then_the_first() {
     kill_two_in_turn(1);
-}
-
-/// The second replica is suspended, so the first one gets no greeting and founds a cluster.
-#[test]
-fn first_replica_that_is_greeted_late_continues_alone_once_it_votes() {
-    let host = Host::new();
-    let first = host.start(&[]);
-    let second = host.join(&[&first]);
-    client(&bootstrap(&[&second]), SOON).increment().unwrap();
-    let (first, mut replicas) = kill(vec![first, second], 0);
-    replicas[0].signal(Signal::STOP);
-    replicas.push(first.restart());
-    assert_eq!(replicas[1].members(), 1);
-    replicas[0].signal(Signal::CONT);
-    wait_until_all_vote(&replicas);
-    let (_second, replicas) = kill(replicas, 0);
-    assert_eq!(client(&bootstrap(&[&replicas[0]]), SOON).getvalue().unwrap(), 1);
 }
 
 #[test]

@@ -125,6 +125,7 @@ fn replica_process() {
         bootstrap: bootstrap.map(|address| address.parse().unwrap()).collect(),
         data_dir: (!folder.is_empty()).then(|| folder.into()),
         snapshot_bytes: 1 << 20,
+        notes_members: false,
         ..ReplicaConfig::new(address.into(), ObjectSpec::of(&worker.classes.clone(), |_| worker))
     };
     let ended = runtime().unwrap().block_on(async {

@@ -75,8 +75,7 @@ fn cluster_grows_to_seven_and_shrinks_to_one_under_load() {
     assert_eq!(value, tally.acknowledged);
 }
 
-/// The command of a first replica names no other one. So the members greet its address, and it waits
-/// for a greeting before it creates a cluster.
+/// The command of a first replica names no other one. So it asks its former members.
 #[test]
 fn restarted_first_replica_rejoins_the_others() {
     let host = Host::new();

@@ -106,6 +106,7 @@ fn queries_of_the_tutorial_are_answered() {
     own.args(["--map-root-user", "timeout", "60", "sh", "-c", &script]);
     let programs = std::path::Path::new(env!("CARGO_BIN_EXE_concoord")).parent().unwrap();
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
+    own.env("XDG_CONFIG_HOME", folder.path());
     let printed = run(own.env("PATH", path).env_remove("VIRTUAL_ENV").current_dir(&folder));
 
     let text = "\"NAMESERVER 127.0.0.1:14000;NAMESERVER 127.0.0.1:14001;\

@@ -97,6 +97,7 @@ fn replica_continues_alone_if_refused_connections_prove_death() {
             let configure = move || ReplicaConfig {
                 bootstrap,
                 refused_is_dead: opts_in,
+                notes_members: false,
                 ..ReplicaConfig::new(address.into(), counter())
             };
             Running::with(listener, configure).wait_until_serving()

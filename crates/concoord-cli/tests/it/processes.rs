@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use concoord::proxy::Counter;
 use concoord::{Client, Error, Options, Status, status_of};
+use concoord_auth::{KeyStore, Place};
 use concoord_test::{SOON, fake_worker, until};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 use tempfile::{NamedTempFile, TempDir};
@@ -27,10 +28,17 @@ pub(crate) const MEMORY_CAP: &str = "TEST_MEMORY_CAP";
 /// keep-alives, so the default timeout would limit the duration of its tests.
 pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_hours(1);
 
+/// A copy of [`KEYS`]. Replicas note their members beside it, and so not in the user's home folder.
+static KEY_FILE: LazyLock<PathBuf> = LazyLock::new(|| {
+    let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join("replica-keys");
+    KeyStore::add(&file, KEYS.ring().primary(), Place::First).unwrap();
+    file
+});
+
 pub(crate) fn concoord(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_concoord"));
     command.args(arguments).env_remove("VIRTUAL_ENV").env_remove("CONCOORD_LOG");
-    command.env("CONCOORD_KEY_FILE", KEYS.path());
+    command.env("CONCOORD_KEY_FILE", &*KEY_FILE);
     // The tests must not use the AWS keys of their user.
     command.env("XDG_CONFIG_HOME", env!("CARGO_TARGET_TMPDIR"));
     command
@@ -302,8 +310,7 @@ pub(crate) fn report(text: &str) {
 
 /// Waits until each of these replicas knows that all of them vote, and no others.
 ///
-/// [`Replica::restart`] does not show that. A replica without `-b` may first serve an empty cluster of
-/// its own, and then join the others as a learner.
+/// [`Replica::restart`] does not show that: the others may learn of the promotion later.
 pub(crate) fn wait_until_all_vote<'a>(replicas: impl IntoIterator<Item = &'a Replica>) {
     let replicas: Vec<_> = replicas.into_iter().collect();
     until("all vote", || replicas.iter().all(|replica| replica.voters() == replicas.len()));

@@ -54,6 +54,7 @@ impl Running {
         let bootstrap = bootstrap.to_vec();
         Self::with(listener, move || ReplicaConfig {
             bootstrap: bootstrap.into_iter().map(Into::into).collect(),
+            notes_members: false,
             ..ReplicaConfig::new(address.into(), object())
         })
     }

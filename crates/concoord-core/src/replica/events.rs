@@ -38,8 +38,12 @@ pub struct Config {
     /// The sorted addresses of the replicas that found a cluster together, including this one. If
     /// both lists are empty, the replica creates a cluster alone.
     pub founders: Vec<Address>,
-    /// See [`Rejoin::greeted_by`].
-    pub greeted_by: Option<ClusterId>,
+    /// See [`Rejoin::cluster`].
+    pub rejoins: Option<ClusterId>,
+    /// What an earlier replica with the same command has noted, if this one has no data.
+    pub former_members: Option<FormerMembers>,
+    /// A sentence that tells an operator how to give up the data, if this replica waits for others.
+    pub fresh_start: String,
     /// The backup that a new cluster starts from, if any.
     pub restore: Option<Snapshot>,
     /// The seed of all random numbers of this replica.
@@ -96,15 +100,49 @@ pub struct Config {
 pub struct Rejoin {
     /// The addresses to join through.
     pub addresses: Vec<Address>,
-    /// The cluster whose greeting the replica follows. It also asks the other members that greet it,
-    /// since the first one may stop.
-    pub greeted_by: Option<ClusterId>,
+    /// The only cluster that the replica joins. It also asks other members of that cluster if they
+    /// connect, since those at `addresses` may stop.
+    pub cluster: Option<ClusterId>,
 }
 
 impl Rejoin {
     /// Joins through the members of that view.
     pub(crate) fn through(view: &View) -> Self {
-        Self { addresses: view.addresses(), greeted_by: None }
+        Self { addresses: view.addresses(), cluster: Some(view.cluster) }
+    }
+}
+
+/// What a replica notes about its cluster outside of its data. If it loses the data, it asks these
+/// members before it creates another cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FormerMembers {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The [founders](Config::founders) with which the replica was started.
+    pub founders: Vec<Address>,
+    /// The other members that have the objects on a disk.
+    pub on_disk: Vec<Address>,
+    /// The remaining members, whose objects end with their process.
+    pub others: Vec<Address>,
+}
+
+impl FormerMembers {
+    /// Returns what the replica at that address notes about a view; `None` if it is the only member.
+    #[must_use]
+    pub fn of(view: &View, own: &Address, founders: &[Address]) -> Option<Self> {
+        let mut noted =
+            Self { cluster: view.cluster, founders: founders.to_vec(), ..Self::default() };
+        for (member, _) in view.members.iter().filter(|(member, _)| member.address != *own) {
+            let has_disk = member.durable && !member.witness;
+            let addresses = if has_disk { &mut noted.on_disk } else { &mut noted.others };
+            addresses.push(member.address.clone());
+        }
+        let is_alone = noted.addresses().next().is_none();
+        (!is_alone).then_some(noted)
+    }
+
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = &Address> {
+        self.on_disk.iter().chain(&self.others)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! - `contacts` lists the addresses that the server keeps a connection to.
 //! - `welcome` decides how to answer the hello of a peer.
-//! - `founding` explains how replicas that all have the same `-b` list create their cluster.
+//! - `founding` explains when a replica without data may create a cluster.
 //! - `joining` makes a new replica load the cluster's code before it asks to join.
 //! - `old_versions::peers` keeps a replica away from replicas of release 2.x.
 //!
@@ -30,7 +30,7 @@ use concoord_protocol::address::Address;
 use concoord_protocol::code::Code;
 use concoord_protocol::message::{PeerHello, Purpose, Welcome};
 use concoord_protocol::version::Version;
-use concoord_protocol::view::{Member, ReplicaId, View};
+use concoord_protocol::view::{ClusterId, Member, ReplicaId, View};
 use tracing::Level;
 
 use self::contacts::Contacts;
@@ -42,14 +42,16 @@ use crate::peer::PeerMessage;
 use crate::replica::base::{Actions, Exit, Facts, Phase};
 use crate::replica::events::{Action, Config, Contact, Rejoin};
 use crate::replica::peer_problems::{LoggedProblems, PeerProblem};
-use crate::replica::readiness::NotReady;
+use crate::replica::readiness::{NotReady, list};
 
 /// Ticks between two requests to join.
 const JOIN_TICKS: u64 = 10;
 
-/// How long a joining replica waits for an answer from `-b`, before it joins any cluster that
-/// connects to it.
-const BOOTSTRAP_HEAD_START_MS: u64 = 2000;
+/// Ticks between two log lines that say whom a replica without a cluster waits for.
+const REMINDER_TICKS: u64 = 500;
+
+/// The tick of the first such line.
+const FIRST_REMINDER_TICK: u64 = 50;
 
 #[derive(Default)]
 pub(crate) struct Peers {
@@ -62,6 +64,7 @@ pub(crate) struct Peers {
     reported: Vec<Contact>,
     /// Whether this turn may change the contacts. Listing them takes too long to do it for each call.
     must_check_contacts: bool,
+    ticks: u64,
 }
 
 impl Peers {
@@ -129,7 +132,8 @@ impl Peers {
             return (Welcome::NotYet(NotReady::Founding.to_string()), Some(exit));
         }
         let joins = self.contacts.cluster();
-        let mut welcome = welcome::check_hello(hello, joins, is_removal_unpersisted, facts);
+        let mut welcome =
+            welcome::check_hello(hello, joins, &self.founding, is_removal_unpersisted, facts);
         if matches!(welcome, Welcome::Peer { .. }) && self.must_ask_bootstrap_first(hello, facts) {
             welcome = Welcome::NotYet("this replica first asks the addresses of -b".into());
         }
@@ -142,12 +146,12 @@ impl Peers {
                 }
             }
             // A cluster greets this replica, since a removed member had its address.
-            Welcome::NotYet(_) if welcome::follows_greeting(hello, facts) => {
+            Welcome::NotYet(_) if welcome::follows_greeting(hello, &self.founding, facts) => {
                 let reason = format!(
                     "{address} greets this replica as a former member; joining its cluster"
                 );
-                let greeted_by = view_id.map(|theirs| theirs.cluster);
-                let rejoin = Rejoin { addresses: vec![address.clone()], greeted_by };
+                let cluster = view_id.map(|theirs| theirs.cluster);
+                let rejoin = Rejoin { addresses: vec![address.clone()], cluster };
                 return (welcome, Some(Exit::Restart(rejoin, reason)));
             }
             Welcome::NotYet(_)
@@ -168,14 +172,19 @@ impl Peers {
         }
     }
 
-    /// Whether this joining replica can't tell yet if the peer belongs to the cluster of `-b`, or to
-    /// the cluster that has greeted it. A member of another cluster may have had its address.
+    /// Whether this joining replica can't tell yet if the peer belongs to the cluster that it was given.
+    /// A member of another cluster may have had its address.
     fn must_ask_bootstrap_first(&self, hello: &PeerHello, facts: Facts<'_>) -> bool {
-        let is_foreign = facts.config.greeted_by.is_some() && !is_of_greeting_cluster(hello, facts);
+        let is_given = |cluster| self.is_given(cluster, &hello.member.address, facts);
         facts.phase == Phase::Joining
             && self.contacts.cluster().is_none()
-            && !self.contacts.is_bootstrap(&hello.member.address)
-            && (is_foreign || facts.clock.uptime_ms() < BOOTSTRAP_HEAD_START_MS)
+            && !hello.view_id.is_some_and(|theirs| is_given(theirs.cluster))
+    }
+
+    /// Whether this replica may join that cluster, which has a member at that address.
+    fn is_given(&self, cluster: ClusterId, address: &Address, facts: Facts<'_>) -> bool {
+        is_own_cluster(cluster, facts)
+            || facts.config.rejoins.is_none() && self.contacts.is_bootstrap(address)
     }
 
     /// This replica has accepted that hello.
@@ -214,8 +223,17 @@ impl Peers {
         let was_greeted = self.contacts.greeted(address);
         let is_joining = facts.phase == Phase::Joining;
         match welcome {
+            Welcome::Peer { view: Some(view), .. }
+                if is_joining && self.is_stranger(address, view, facts) => {}
             Welcome::Peer { member, view, .. } if is_joining => {
                 return self.join_through(address, member, view.as_ref());
+            }
+            Welcome::Peer { view: Some(view), .. }
+                if matches!(facts.phase, Phase::AwaitingGreeting { .. }) =>
+            {
+                let reason = format!("its former cluster answers at {address}; joining it");
+                let is_former = founding::is_former_cluster(view.cluster, facts);
+                return is_former.then(|| Exit::Restart(Rejoin::through(view), reason));
             }
             Welcome::Peer { member, view: Some(view), .. } => {
                 self.contact_later_members(member, view, facts);
@@ -252,6 +270,19 @@ impl Peers {
         None
     }
 
+    /// Whether another cluster answers where this joining replica has looked for its own.
+    fn is_stranger(&self, address: &Address, theirs: &View, facts: Facts<'_>) -> bool {
+        let is_joined = self.contacts.cluster().is_some_and(|it| it.cluster == theirs.cluster);
+        let has_looked =
+            facts.config.rejoins.is_some() || founding::is_former_member(address, facts);
+        has_looked && !is_joined && !self.is_given(theirs.cluster, address, facts)
+    }
+
+    /// A connection to that address has failed. `is_refused`: nothing listens there.
+    pub(crate) fn connection_failed(&mut self, to: &Address, is_refused: bool, facts: Facts<'_>) {
+        self.founding.record_failure(to, is_refused, facts);
+    }
+
     /// The peer at that address has accepted this joining replica.
     fn join_through(
         &mut self,
@@ -285,7 +316,8 @@ impl Peers {
             return false;
         }
         let Some(view) = facts.joined_view() else {
-            let may_ask = hello.purpose == Purpose::Stream || is_of_greeting_cluster(hello, facts);
+            let may_ask = hello.purpose == Purpose::Stream
+                || hello.view_id.is_some_and(|theirs| is_own_cluster(theirs.cluster, facts));
             return facts.phase == Phase::Joining && may_ask;
         };
         hello.view_id.is_some_and(|theirs| theirs.is_ahead_of(&view.id()))
@@ -329,18 +361,48 @@ impl Peers {
 
     /// Whether this joining replica must create a provisional cluster now.
     pub(crate) fn must_create_cluster(&self, facts: Facts<'_>) -> bool {
-        founding::is_empty_founder(self.contacts.cluster(), facts)
+        founding::is_free_founder(self.contacts.cluster(), facts)
             && self.founding.must_create(facts)
     }
 
-    pub(crate) fn warn_of_silent_founders(&self, facts: Facts<'_>, actions: &mut Actions) {
-        self.founding.warn_of_silent(facts, actions);
+    /// Whether no replica that this one has noted as a member can still have the cluster's data.
+    pub(crate) fn are_former_members_gone(&self, facts: Facts<'_>) -> bool {
+        self.founding.are_former_members_gone(facts)
     }
 
-    /// Returns the version for a cluster that this founder creates. A founder that has announced
-    /// none may run the previous release.
+    /// Returns the version for a cluster that this founder creates.
     pub(crate) fn founding_version(&self, facts: Facts<'_>) -> Version {
-        self.founding.common_version(facts).unwrap_or(facts.config.member.versions.min)
+        self.founding.common_version(facts)
+    }
+
+    /// Logs at intervals whom this replica waits for, until it is in an established cluster. Call it at
+    /// each tick.
+    pub(crate) fn remind(&mut self, facts: Facts<'_>, actions: &mut Actions) {
+        self.ticks += 1;
+        if self.ticks % REMINDER_TICKS != FIRST_REMINDER_TICK {
+            return;
+        }
+        let Config { bootstrap, founders, rejoins, fresh_start, .. } = facts.config;
+        let joins = self.contacts.cluster();
+        let text = if facts.joined_view().is_some() {
+            let missing: Vec<_> = facts.founders_without_state().cloned().collect();
+            if missing.is_empty() || !facts.consensus.is_leader() {
+                return;
+            }
+            format!("waiting for {} to join the new cluster", list(&missing))
+        } else if joins.is_none() && !self.founding.are_former_members_gone(facts) {
+            self.founding.describe_remaining_members(facts)
+        } else if founding::is_free_founder(joins, facts) {
+            self.founding.describe_missing_founders(facts)
+        } else if let Some(cluster) = rejoins {
+            let members = list(bootstrap);
+            format!("waiting for the leader of cluster {cluster} at {members}. {fresh_start}")
+        } else if founders.is_empty() {
+            return;
+        } else {
+            format!("waiting for the leader of the existing cluster at {}", list(founders))
+        };
+        actions.note(Level::INFO, text);
     }
 
     /// This replica has installed a snapshot, so it no longer needs the replicas that it asked to
@@ -356,10 +418,7 @@ impl Peers {
             let join = PeerMessage::Join(facts.config.member.clone());
             actions.send_to_each(self.contacts.outsiders(), &join);
         }
-        if facts.config.founders.is_empty() {
-            return None;
-        }
-        self.founding.tick(self.contacts.cluster(), facts, actions)
+        self.founding.tick(self.contacts.cluster(), facts)
     }
 
     /// This replica has become a member. Closes the streams that were accepted while it had no view,
@@ -407,7 +466,7 @@ impl Peers {
     }
 }
 
-/// Whether the peer is a member of the cluster whose greeting this replica follows.
-fn is_of_greeting_cluster(hello: &PeerHello, facts: Facts<'_>) -> bool {
-    hello.view_id.is_some_and(|theirs| Some(theirs.cluster) == facts.config.greeted_by)
+/// Whether this replica has been in that cluster, or follows its greeting.
+fn is_own_cluster(cluster: ClusterId, facts: Facts<'_>) -> bool {
+    facts.config.rejoins == Some(cluster) || founding::is_former_cluster(cluster, facts)
 }

@@ -62,7 +62,7 @@ impl fmt::Display for NotReady {
         f.write_str(match self {
             Self::Starting => "the replica is starting",
             Self::Joining => "the replica is joining its cluster",
-            Self::Founding => "the new cluster waits for a majority of the replicas in -b",
+            Self::Founding => "the new cluster waits for all replicas in -b",
             Self::Stopping => "the replica is stopping",
             Self::SpareWitness => "the witness will vote once two replicas with objects do",
             Self::CatchingUp => "the replica is catching up with its cluster",

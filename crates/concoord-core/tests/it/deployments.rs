@@ -230,17 +230,6 @@ fn upgrade_all(world: &mut World) {
 }
 
 #[test]
-fn minority_waits_and_names_the_missing_founders() {
-    let mut world = founders(1, 3);
-    start(&mut world, 0);
-    world.run_for(20 * SECOND);
-    assert_eq!(world.view(), None);
-    assert!(world.notes[0].2.ends_with("14001 does not answer; 127.0.0.1:14002 does not answer"));
-    start(&mut world, 2);
-    check_calls(&mut world);
-}
-
-#[test]
 fn founders_with_different_lists_found_nothing() {
     let mut world = founders(1, 3);
     start(&mut world, 0);
@@ -255,7 +244,7 @@ fn founders_with_different_lists_found_nothing() {
 fn founding_continues_if_the_creator_loses_its_disk() {
     let mut world = founders(1, 5);
     world.snapshot_time = SECOND;
-    for node in 0..3 {
+    for node in 0..5 {
         start(&mut world, node);
     }
     world.wait_for(10 * SECOND, |world| world.view_of(0).is_some());
@@ -268,29 +257,6 @@ fn founding_continues_if_the_creator_loses_its_disk() {
     start(&mut world, 2);
     check_calls(&mut world);
     assert_eq!(world.clusters(), 1);
-}
-
-/// The exception that the documentation names.
-#[test]
-fn majority_without_data_founds_a_second_cluster_only_if_it_is_cut_off() {
-    for (is_cut_off, clusters) in [(false, 1), (true, 2)] {
-        let mut world = running(3);
-        for node in 0..2 {
-            world.crash(node, End::Killed);
-            world.replace_disk(node);
-            if is_cut_off {
-                world.partition(node, 2);
-            }
-            start(&mut world, node);
-        }
-        world.run_for(30 * SECOND);
-        assert_eq!(world.clusters(), clusters);
-        let has_warned = world
-            .notes
-            .iter()
-            .any(|(.., text)| text.starts_with("a new, empty cluster is founded"));
-        assert_eq!(has_warned, is_cut_off);
-    }
 }
 
 #[test]

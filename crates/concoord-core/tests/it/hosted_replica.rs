@@ -265,7 +265,9 @@ pub(crate) fn config(durable: bool) -> Config {
         greeting: Duration::ZERO,
         quotas: QuotaConfig::UNLIMITED,
         keeps_history: false,
-        greeted_by: None,
+        rejoins: None,
+        former_members: None,
+        fresh_start: String::new(),
         backlog_limit: None,
     }
 }

@@ -16,6 +16,7 @@ mod event_faults;
 mod event_polls;
 mod folders;
 mod follower_reads;
+mod founding;
 mod golden;
 mod history;
 mod hosted_replica;

@@ -326,8 +326,8 @@ fn restarted_first_replica_waits_for_greetings_late_in_a_run() {
     }
 }
 
-/// Returns a cluster of two in which the first replica has been restarted and has the given role. The
-/// greeting came late, so that replica has served an empty cluster before.
+/// Returns a cluster of two in which the first replica has been restarted and has the given role. It
+/// has lost its file of members, and the greeting came late, so it has served an empty cluster before.
 fn greeted_late(seed: u64, role: Role) -> World {
     let mut world = World::new(seed);
     world.same_host = true;
@@ -336,6 +336,7 @@ fn greeted_late(seed: u64, role: Role) -> World {
     world.crash(0, End::Killed);
     world.run_for(SECOND);
     world.partition(0, 1);
+    world.replace_disk(0);
     world.start(0, vec![]);
     world.wait_for(SECOND, |world| world.has_served(0));
     assert_eq!(world.role(0, 1), None, "seed {seed}");
@@ -379,6 +380,7 @@ fn restarted_first_replica_joins_although_its_greeter_is_gone() {
         world.crash(0, End::Killed);
         world.run_for(5 * SECOND);
         world.partition(0, 2);
+        world.replace_disk(0);
         world.start(0, vec![]);
         let first_id = world.id(0);
         world.wait_for(20 * SECOND, |world| world.id(0) != first_id);
@@ -411,6 +413,7 @@ fn restarted_first_replica_stays_with_the_cluster_that_has_greeted_it_first() {
 
         world.partition(0, 2);
         world.partition(0, elsewhere);
+        world.replace_disk(0);
         world.start(0, vec![]);
         let first_id = world.id(0);
         world.wait_for(20 * SECOND, |world| world.id(0) != first_id);

@@ -5,6 +5,7 @@ mod backups;
 pub(crate) mod checks;
 mod client_connections;
 pub(crate) mod clients;
+mod clusters;
 pub(crate) mod disk;
 mod environments;
 pub(crate) mod event_clients;
@@ -41,6 +42,7 @@ use concoord_test::Random;
 use self::checks::Checks;
 use self::client_connections::{Connection, ConnectionEvent};
 use self::clients::{Client, ClientEvent, ClientId};
+use self::clusters::Clusters;
 use self::disk::{Disk, End};
 use self::event_clients::EventClients;
 use self::list_clients::ListClient;
@@ -112,6 +114,8 @@ enum SimEvent {
 
 struct Node {
     address: Address,
+    /// The addresses to join through in its last command.
+    bootstrap: Vec<Address>,
     replica: Option<Replica>,
     id: ReplicaId,
     incarnation: u64,
@@ -162,6 +166,7 @@ pub(crate) struct World {
     /// Streams that broke while messages were still on their way.
     closing_streams: BTreeMap<u64, (usize, usize)>,
     checks: Checks,
+    clusters: Clusters,
     histories: Histories,
     /// Iteration order of the sets after a given number of calls of an entry, and the node that
     /// reported it first.
@@ -298,6 +303,7 @@ impl World {
             loss_percent: 0,
             closing_streams: BTreeMap::new(),
             checks: Checks::default(),
+            clusters: Clusters::default(),
             histories: Histories::new(),
             iteration_orders: BTreeMap::new(),
             disk_was_lost: false,
@@ -537,15 +543,19 @@ impl World {
                 self.trace(node, || format!("stop {reason:?}"));
                 self.nodes[node].replica = None;
                 self.nodes[node].stopped = Some(reason);
+                self.end_process(node);
                 self.break_streams(node);
                 self.close_connections(node, End::Killed);
                 self.report_death(node);
             }
-            Action::Restart(rejoin, reason) => {
+            Action::Restart(mut rejoin, reason) => {
                 self.trace(node, || format!("restart {rejoin:?} {reason:?}"));
                 self.break_streams(node);
                 self.close_connections(node, End::Killed);
                 self.nodes[node].disk.discard(rejoin.addresses.clone());
+                if rejoin.addresses.is_empty() {
+                    rejoin.addresses.clone_from(&self.nodes[node].bootstrap);
+                }
                 self.start_incarnation(node, rejoin);
             }
             Action::Drain(connection) => {

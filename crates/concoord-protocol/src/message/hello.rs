@@ -113,16 +113,16 @@ pub enum Welcome {
     NotYet(String),
     /// The key or token is not valid, or does not allow this connection. The text says what to do.
     Denied(String),
-    /// An answer to another replica: the answering replica is a founder that has no data and knows
-    /// of no cluster.
+    /// An answer to another replica: the answering replica is a founder, a learner or a witness that
+    /// has no data and knows of no cluster.
     Empty {
         /// Its address.
         address: Address,
-        /// Its list of founders.
+        /// Its list of founders. That of a learner or a witness is empty.
         founders: Vec<Address>,
     },
-    /// For a replica without data: the answering replica has no data either, and waits to join an
-    /// existing cluster. Learners and witnesses never send this answer.
+    /// For a replica without data: the answering replica has no data either, but does not help to
+    /// found a cluster.
     AwaitsCluster,
     /// For a replica: its cluster has this version, which its release does not support.
     Unsupported(Version),

@@ -38,8 +38,8 @@ pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(1000);
 /// faster disk.
 pub(crate) const DISK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a replica waits before it starts a new cluster. Members of a cluster that it once
-/// belonged to may still know its address and connect to it in this time.
+/// How long a replica waits before it starts a new cluster. Members that have joined its former
+/// cluster in its absence may know its address, and connect to it in this time.
 pub(crate) const GREETING: Duration = Duration::from_millis(300);
 
 /// Longer than anybody stays at a breakpoint, and short enough to add to a time.
@@ -55,6 +55,9 @@ pub struct ReplicaConfig {
     pub bootstrap: Vec<Address>,
     /// The sorted addresses of the replicas that found a cluster together, including this one.
     pub founders: Vec<Address>,
+    /// Whether the replica notes its members in a file, and asks them before it creates another cluster.
+    /// A program that starts all replicas itself, and knows which ones run, needs no such file.
+    pub notes_members: bool,
     /// Domain names of members of the cluster to join. They are looked up while there is no leader.
     pub join_names: Option<Bootstrap>,
     /// The backup that a new cluster starts with.
@@ -306,6 +309,7 @@ impl ReplicaConfig {
             advertise,
             bootstrap: Vec::new(),
             founders: Vec::new(),
+            notes_members: true,
             join_names: None,
             restore: None,
             data_dir: None,

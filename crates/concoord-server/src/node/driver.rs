@@ -6,6 +6,7 @@
 
 mod durability;
 mod erasing;
+mod members_file;
 mod name_lookup;
 mod performing;
 mod restoring;
@@ -28,6 +29,7 @@ use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 
 pub(super) use self::durability::Disk;
 use self::erasing::ERASING_TIMEOUT;
+use self::members_file::MembersFile;
 use self::ticks::Ticks;
 use self::worker_batch::WorkerBatch;
 use crate::access::AuditLog;
@@ -137,6 +139,8 @@ async fn run_incarnations(
     mut disk: Disk,
 ) -> Result<String, RunError> {
     config.check()?;
+    // This depends on the class of the command, which the stored one replaces below.
+    let members_file = MembersFile::new(&config);
     if let Some(backup) = &config.restore {
         let added = local_code::add_classes_of(backup, &mut config.object);
         added.map_err(|error| RunError::Stopped(error.to_string()))?;
@@ -150,12 +154,14 @@ async fn run_incarnations(
     let endpoint = Endpoint::open(listener, &mut config)?;
     let mut shutdown = pin!(shutdown);
     let mut serving = Some(serving);
-    let mut rejoin = Rejoin { addresses: config.bootstrap.clone(), greeted_by: None };
+    let mut rejoin = Rejoin { addresses: config.bootstrap.clone(), cluster: None };
     // Only the first incarnation restores the backup. Later ones join an existing cluster.
     let mut restore = config.restore.take();
     loop {
+        let starting =
+            Driver::start(&endpoint, &config, &mut disk, &members_file, rejoin, restore.take());
         let mut driver = tokio::select! {
-            driver = Driver::start(&endpoint, &config, &mut disk, rejoin, restore.take()) => driver?,
+            driver = starting => driver?,
             () = &mut shutdown => return Ok("stopped before it had started".into()),
         };
         let end = driver.drive(&mut disk, &mut serving, shutdown.as_mut()).await;
@@ -168,12 +174,12 @@ async fn run_incarnations(
                 }
                 return reason.map_err(RunError::Stopped);
             }
-            End::Restart(Rejoin { addresses, greeted_by }, reason) => {
+            End::Restart(Rejoin { addresses, cluster }, reason) => {
                 drop(driver);
                 tracing::warn!("this replica restarts as a new member: {reason}");
                 disk.discard(&addresses)?;
                 let addresses = [addresses, config.bootstrap.clone()].concat();
-                rejoin = Rejoin { addresses, greeted_by };
+                rejoin = Rejoin { addresses, cluster };
             }
         }
     }
@@ -200,6 +206,8 @@ struct Driver {
     archiver: Option<Rc<RefCell<Archiver>>>,
     history: Option<Rc<History>>,
     monitor: Rc<Monitor>,
+    /// `None` unless [`ReplicaConfig::notes_members`] is set.
+    members_file: Option<MembersFile>,
     /// The code in the files of this host.
     local_code: Arc<Code>,
     dns: Rc<DnsPublishers>,

@@ -84,7 +84,9 @@ pub(crate) fn config(id: u64, durable: bool) -> Config {
         greeting: Duration::from_millis(300),
         quotas: QuotaConfig::UNLIMITED,
         keeps_history: false,
-        greeted_by: None,
+        rejoins: None,
+        former_members: None,
+        fresh_start: String::new(),
         backlog_limit: None,
     }
 }

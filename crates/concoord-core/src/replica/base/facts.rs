@@ -184,6 +184,16 @@ impl<'a> Facts<'a> {
         self.liveness.run_time_without_leader(self.clock) < 3 * self.config.election_timeout
     }
 
+    /// Returns the founders that have not stored the state of this leader's provisional cluster.
+    pub(crate) fn founders_without_state(self) -> impl Iterator<Item = &'a Address> {
+        let has_state =
+            move |id| id == self.id() || self.consensus.matched(id) > 0 && self.is_reachable(id);
+        let View { founders, members, .. } = self.view();
+        founders.iter().filter(move |founder| {
+            !members.iter().any(|(member, _)| member.address == **founder && has_state(member.id))
+        })
+    }
+
     /// Returns the voters that are missing for a quorum; `None` if there is one.
     pub(crate) fn missing_voters(&self) -> Option<MissingVoters> {
         let view = self.view();

@@ -10,8 +10,8 @@ use crate::replica::readiness::NotReady;
 /// Where a replica is in its life cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Started without `-b`: before it creates a cluster, it waits for a greeting of a cluster that
-    /// it belonged to.
+    /// Started without `-b`: before it creates a cluster, it asks its former members, and waits for
+    /// a greeting of members that it does not know.
     AwaitingGreeting { until: Option<Duration> },
     /// Asks a cluster to add it. A founder may create one instead.
     Joining,

@@ -287,7 +287,7 @@ impl Changes {
     /// Promotes a learner that has caught up with the log, unless it must stay a learner.
     fn promotion(&mut self, facts: Facts<'_>) -> Option<Change> {
         let view = facts.view();
-        if view.is_provisional() && !has_majority_of_founders(facts) {
+        if view.is_provisional() && facts.founders_without_state().next().is_some() {
             return None;
         }
         // With one replica with objects, a witness as the second voter would only add a possible
@@ -435,18 +435,6 @@ fn update(facts: Facts<'_>) -> Option<Change> {
         // The last handshake of a silent member may be older than the view.
         (differs && is_responsive(old.id, facts)).then(|| Change::Update(new.clone()))
     })
-}
-
-/// Whether the creator may establish its cluster: a majority of the founders has stored its state.
-fn has_majority_of_founders(facts: Facts<'_>) -> bool {
-    let View { founders, members, .. } = facts.view();
-    let joined = founders.iter().filter(|founder| {
-        members.iter().any(|(member, _)| {
-            let has_state = facts.consensus.matched(member.id) > 0 && facts.is_reachable(member.id);
-            member.address == **founder && (member.id == facts.id() || has_state)
-        })
-    });
-    2 * joined.count() > founders.len()
 }
 
 fn objection_to_removal(id: ReplicaId, facts: Facts<'_>) -> Option<Objection> {

@@ -125,7 +125,12 @@ impl Notices {
         if facts.clock.is_every(COMPARE_TICKS) {
             let last_leader = self.leader.as_ref().map(|(address, _)| address);
             for notice in self.compare(situation(facts, last_leader)) {
-                actions.note(notice.level(), notice.to_string());
+                let text = if matches!(notice, Notice::QuorumAwaited(_)) {
+                    format!("{notice}. {}", facts.config.fresh_start)
+                } else {
+                    notice.to_string()
+                };
+                actions.note(notice.level(), text);
             }
         }
     }

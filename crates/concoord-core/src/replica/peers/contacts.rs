@@ -3,7 +3,8 @@
 //! A member streams to all members. It also greets the addresses of members that were removed: a
 //! first replica that is started again with its old command would otherwise start a second cluster,
 //! and this greeting makes it join instead. A replica that joins streams to the addresses of `-b`,
-//! and to the replicas that answered there.
+//! and to the replicas that answered there. A replica that may create a cluster greets its former
+//! members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +13,7 @@ use concoord_protocol::limits::MEMBERS_MAX;
 use concoord_protocol::message::Purpose;
 use concoord_protocol::view::{Member, ReplicaId, View, ViewId};
 
+use super::founding::former_members;
 use crate::replica::base::{Facts, Phase};
 use crate::replica::events::Contact;
 
@@ -156,6 +158,14 @@ impl Contacts {
             let others =
                 self.outsiders.values().filter(|member| !bootstrap.contains(&member.address));
             contacts.extend(others.map(stream_to));
+        }
+        if facts.joined_view().is_none()
+            && self.cluster.is_none()
+            && let Some(former) = former_members(facts)
+        {
+            for address in former.addresses().filter(|it| !self.is_bootstrap(it)).cloned() {
+                contacts.insert(Contact { address, id: None, purpose: Purpose::Greet });
+            }
         }
         let me = &facts.config.member;
         // An address of `-b` may be that of this replica.

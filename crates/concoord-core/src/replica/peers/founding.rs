@@ -1,32 +1,34 @@
-//! How replicas that are started by the same command create exactly one cluster.
+//! When a replica without data may create a cluster.
 //!
 //! # Problem
 //!
-//! A *founder* is a replica whose `-b` list contains its own address and at least one other. A
-//! replica with `--learner` or `--witness` is never a founder. A founder without data can't tell a
-//! first start from the loss of its disk. And two founders may decide at the same time to create a
-//! cluster.
+//! A replica without data can't tell a first start from the loss of its data. If it created a cluster
+//! while another replica has the data, clients would find their objects empty. So it asks every
+//! replica that it knows of, and waits for as long as one of them is silent.
 //!
-//! # Steps
+//! A *first replica* has no `-b` list. A *founder* has a list with its own address and at least one
+//! other, and is neither a learner nor a witness. No other replica ever creates a cluster.
 //!
-//! 1. A founder connects to all addresses of the list. If a cluster answers, it joins. Founders
-//!    that have no data and know of no cluster answer [`Welcome::Empty`].
-//! 2. The empty founder with the lowest address creates a *provisional* cluster, which serves no
-//!    clients. This *creator* is its only voter. For the first five seconds, all founders must be
-//!    empty. After that, a majority of the list is enough. A listed replica prevents the creation
-//!    if it knows of a cluster, or has another key and so can't tell. The cluster gets the highest
-//!    version that all founders have announced, or the creator's lowest one if a founder is missing.
-//! 3. The other founders join it as learners.
-//! 4. Once a majority of the list, including the creator, has stored the cluster's state, the
-//!    creator promotes a learner. This entry *establishes* the cluster.
+//! # Former members
 //!
-//! # Invariant
+//! Both kinds first ask their [former members](crate::replica::FormerMembers), and join the former
+//! cluster if it answers. A former member is *gone* if its address answers without that cluster's
+//! data. A member that had no objects on a disk is also gone if its host refuses the connection. Once
+//! all are gone, a first replica creates a cluster, and a founder is *empty*.
 //!
-//! A replica stores the state of one cluster only, and two majorities share a replica. So at most
-//! one cluster is established, unless replicas lose their data. Safety does not depend on step 2,
-//! which only makes a second provisional cluster rare.
+//! # Founders
 //!
-//! # Failures
+//! 1. A founder connects to all addresses of the list. If a cluster answers, it joins. Empty founders
+//!    answer [`Welcome::Empty`], and so do learners and witnesses that know of no cluster.
+//! 2. Once the whole list has answered so, the founder with the lowest address creates a *provisional*
+//!    cluster, which serves no clients. This *creator* is its only voter. The cluster gets the highest
+//!    version that all have announced.
+//! 3. The others join it as learners.
+//! 4. Once the whole list has stored the cluster's state, the creator promotes a learner. This entry
+//!    *establishes* the cluster.
+//!
+//! A replica stores the state of one cluster only. So no cluster is established while a listed replica
+//! has the data of another one, even if the answers of step 1 are outdated.
 //!
 //! A replica abandons its provisional cluster and starts again with a new id
 //!
@@ -34,81 +36,103 @@
 //! - as the creator, if it finds a provisional cluster with a lower id;
 //! - as a learner, if the creator has lost or abandoned its state;
 //! - if it has not received the first snapshot in time.
-//!
-//! A majority of the list that has no data and can't reach the others founds a second cluster: for
-//! these replicas, that looks exactly like a first start.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 use concoord_protocol::address::Address;
 use concoord_protocol::message::{PeerHello, Welcome};
 use concoord_protocol::version::Version;
-use concoord_protocol::view::{Member, View, ViewId};
-use tracing::Level;
+use concoord_protocol::view::{ClusterId, Member, View, ViewId};
 
-use crate::replica::base::{Actions, Exit, Facts};
-use crate::replica::events::Rejoin;
+use crate::replica::base::{Exit, Facts};
+use crate::replica::events::{FormerMembers, Rejoin};
 use crate::replica::readiness::list;
 
-/// How long a founder waits for all other founders, which may have data, before a majority is
-/// enough. Also how long a founder tries to join a provisional cluster.
-const WAIT: Duration = Duration::from_secs(5);
+/// How long a replica tries to join a provisional cluster.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the answer of a founder stays valid. The server reconnects at shorter intervals, which
-/// renews the answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Ticks between two log lines about missing founders.
-const REMINDER_TICKS: u64 = 500;
-
-/// The tick of the first such line.
-const FIRST_REMINDER_TICK: u64 = 50;
-
-/// The state of a founder that has not joined a cluster.
+/// What a replica without a cluster has learned about the others.
 #[derive(Default)]
 pub(super) struct Founding {
-    /// The last answer of each other founder, with its time.
-    answers: BTreeMap<Address, (FounderAnswer, Duration)>,
+    /// The last answer of each listed address and each former member. Silent ones are missing.
+    answers: BTreeMap<Address, PeerAnswer>,
     /// The highest version that each other founder has announced in its hello.
     versions: BTreeMap<Address, Version>,
-    ticks: u64,
     /// How long this founder has asked a provisional cluster to add it.
     joining_for: Duration,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum FounderAnswer {
+#[derive(Clone, PartialEq, Eq)]
+enum PeerAnswer {
+    /// It is an empty founder with the same list.
     Empty,
+    /// It is a learner or a witness that knows of no cluster.
+    EmptyWithoutVote,
     /// It is empty, but has another list, or advertises another address.
     OtherList,
-    /// It has another key, so the handshake fails. It may be a member of a cluster.
+    /// It has no data, but is no empty founder.
+    AwaitsCluster,
+    /// The handshake fails, so it is in no cluster that this replica could join.
     OtherKey,
-    /// It belongs to an established cluster, or waits to join one.
-    KnowsCluster,
-    /// It belongs to a provisional cluster, or is a learner or witness that waits for any cluster.
-    Waiting,
+    Member(ClusterId),
+    /// It does not say whether it has data, for this reason.
+    Unclear(String),
+    /// Its host refuses the connection.
+    NotRunning,
+}
+
+impl fmt::Display for PeerAnswer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Empty | Self::EmptyWithoutVote => {
+                f.write_str("has not connected to this replica, which must be in its -b")
+            }
+            Self::OtherList => f.write_str("has another -b list or advertises another address"),
+            Self::AwaitsCluster => f.write_str("waits for an existing cluster"),
+            Self::OtherKey => f.write_str("has another key"),
+            Self::Member(cluster) => write!(f, "belongs to cluster {cluster}"),
+            Self::Unclear(reason) => write!(f, "answers: {reason}"),
+            Self::NotRunning => f.write_str("does not answer"),
+        }
+    }
 }
 
 impl Founding {
     /// Records the answer from that address.
     pub(super) fn record(&mut self, from: &Address, welcome: &Welcome, facts: Facts<'_>) {
-        let own_list = &facts.config.founders;
+        if !is_asked(from, facts) {
+            return;
+        }
         let answer = match welcome {
-            Welcome::Empty { address, founders } if address == from && founders == own_list => {
-                FounderAnswer::Empty
+            Welcome::Empty { address, .. } if address != from => PeerAnswer::OtherList,
+            Welcome::Empty { founders, .. } if founders.is_empty() => PeerAnswer::EmptyWithoutVote,
+            Welcome::Empty { founders, .. } if *founders == facts.config.founders => {
+                PeerAnswer::Empty
             }
-            Welcome::Empty { .. } => FounderAnswer::OtherList,
-            Welcome::Denied(_) => FounderAnswer::OtherKey,
-            Welcome::AwaitsCluster
-            | Welcome::Unsupported(_)
-            | Welcome::Peer { .. }
-            | Welcome::Removed(_)
-            | Welcome::Refused(_) => FounderAnswer::KnowsCluster,
-            Welcome::Client { .. } | Welcome::NotYet(_) => FounderAnswer::Waiting,
+            Welcome::Empty { .. } => PeerAnswer::OtherList,
+            Welcome::AwaitsCluster | Welcome::Peer { view: None, .. } => PeerAnswer::AwaitsCluster,
+            Welcome::Denied(_) => PeerAnswer::OtherKey,
+            Welcome::Peer { view: Some(View { cluster, .. }), .. }
+            | Welcome::Removed(View { cluster, .. })
+            | Welcome::Client { cluster, .. } => PeerAnswer::Member(*cluster),
+            Welcome::Refused(reason) | Welcome::NotYet(reason) => {
+                PeerAnswer::Unclear(reason.clone())
+            }
+            Welcome::Unsupported(version) => {
+                PeerAnswer::Unclear(format!("its cluster has version {version}"))
+            }
         };
-        if own_list.contains(from) {
-            self.answers.insert(from.clone(), (answer, facts.now()));
+        self.answers.insert(from.clone(), answer);
+    }
+
+    /// A connection to that address has failed. `is_refused`: nothing listens there.
+    pub(super) fn record_failure(&mut self, to: &Address, is_refused: bool, facts: Facts<'_>) {
+        if is_refused && is_asked(to, facts) {
+            self.answers.insert(to.clone(), PeerAnswer::NotRunning);
+        } else {
+            self.answers.remove(to);
         }
     }
 
@@ -119,110 +143,127 @@ impl Founding {
         }
     }
 
-    /// Returns the highest version that all founders support; `None` until all have announced one.
-    pub(super) fn common_version(&self, facts: Facts<'_>) -> Option<Version> {
-        let me = &facts.config.member;
-        let mut others = facts.config.founders.iter().filter(|founder| **founder != me.address);
-        others.try_fold(me.versions.max, |version, other| {
-            Some(version.min(*self.versions.get(other)?))
-        })
+    /// Returns the highest version that this replica and the announced founders support.
+    pub(super) fn common_version(&self, facts: Facts<'_>) -> Version {
+        self.versions.values().copied().fold(facts.config.member.versions.max, Version::min)
     }
 
-    fn answer_of(&self, founder: &Address, facts: Facts<'_>) -> Option<FounderAnswer> {
-        if *founder == facts.config.member.address {
-            return Some(FounderAnswer::Empty);
-        }
-        let (answer, at) = self.answers.get(founder)?;
-        (*at + ANSWER_TIMEOUT >= facts.now()).then_some(*answer)
+    /// Returns the former members that may still have the data.
+    fn remaining_members<'a>(&self, facts: Facts<'a>) -> Vec<&'a Address> {
+        let Some(former) = former_members(facts) else { return Vec::new() };
+        let may_have_data = |address: &&Address| match self.answers.get(*address) {
+            None | Some(PeerAnswer::Unclear(_)) => true,
+            Some(PeerAnswer::Member(cluster)) => *cluster == former.cluster,
+            Some(PeerAnswer::NotRunning) => former.on_disk.contains(address),
+            Some(
+                PeerAnswer::Empty
+                | PeerAnswer::EmptyWithoutVote
+                | PeerAnswer::OtherList
+                | PeerAnswer::AwaitsCluster
+                | PeerAnswer::OtherKey,
+            ) => false,
+        };
+        former.addresses().filter(may_have_data).collect()
     }
 
-    /// Whether this empty founder must create a provisional cluster now.
+    pub(super) fn are_former_members_gone(&self, facts: Facts<'_>) -> bool {
+        self.remaining_members(facts).is_empty()
+    }
+
+    /// Returns the listed replicas that are not ready to found a cluster with this one.
+    fn missing_founders<'a>(&self, facts: Facts<'a>) -> Vec<&'a Address> {
+        let is_ready = |address| {
+            let answer = self.answers.get(address);
+            matches!(answer, Some(PeerAnswer::Empty | PeerAnswer::EmptyWithoutVote))
+                && self.versions.contains_key(address)
+        };
+        let me = &facts.config.member.address;
+        facts.config.founders.iter().filter(|it| *it != me && !is_ready(*it)).collect()
+    }
+
+    /// Whether this founder, which knows of no cluster, must create a provisional one now.
     pub(super) fn must_create(&self, facts: Facts<'_>) -> bool {
+        let is_founder = |it: &&Address| self.answers.get(*it) == Some(&PeerAnswer::Empty);
+        let lowest_other = facts.config.founders.iter().find(is_founder);
+        lowest_other.is_some_and(|other| facts.config.member.address < *other)
+            && self.missing_founders(facts).is_empty()
+            && self.are_former_members_gone(facts)
+    }
+
+    /// Performs the periodic work of a joining replica. `joins` is the cluster that it has found.
+    pub(super) fn tick(&mut self, joins: Option<&ViewId>, facts: Facts<'_>) -> Option<Exit> {
+        joins?.creator?;
+        self.joining_for += facts.config.tick;
+        let reason = "the creator of the new cluster has not added this replica";
+        (self.joining_for >= JOIN_TIMEOUT).then(|| Exit::Restart(Rejoin::default(), reason.into()))
+    }
+
+    /// Says which former members keep this replica from creating a cluster.
+    pub(super) fn describe_remaining_members(&self, facts: Facts<'_>) -> String {
+        format!(
+            "waiting for the former members, which may have this replica's data; {}. Start them, or \
+             restore the connection. {}",
+            self.describe(&self.remaining_members(facts)),
+            facts.config.fresh_start
+        )
+    }
+
+    /// Says which listed replicas keep this founder from founding a cluster.
+    pub(super) fn describe_missing_founders(&self, facts: Facts<'_>) -> String {
         let founders = &facts.config.founders;
-        let mut empty = Vec::new();
-        for founder in founders {
-            match self.answer_of(founder, facts) {
-                Some(FounderAnswer::Empty) => empty.push(founder),
-                Some(FounderAnswer::OtherKey | FounderAnswer::KnowsCluster) => return false,
-                Some(FounderAnswer::OtherList | FounderAnswer::Waiting) | None => {}
-            }
+        let missing = self.missing_founders(facts);
+        if missing.is_empty() && !self.answers.values().any(|it| *it == PeerAnswer::Empty) {
+            return format!(
+                "waiting for a cluster to join: the other replicas of {} are learners or witnesses. \
+                 To create a cluster, start this replica without -b",
+                list(founders)
+            );
         }
-        let has_waited = facts.clock.started().is_some_and(|start| start + WAIT <= facts.now());
-        let needed = if has_waited { founders.len() / 2 + 1 } else { founders.len() };
-        empty.len() >= needed
-            && (has_waited || self.common_version(facts).is_some())
-            && empty.first() == Some(&&facts.config.member.address)
+        if missing.is_empty() {
+            let first = "waiting for the founder with the lowest address to create the cluster of";
+            return format!("{first} {}", list(founders));
+        }
+        format!(
+            "waiting for a cluster to join, or for all {} replicas in -b to found one; {}",
+            founders.len(),
+            self.describe(&missing)
+        )
     }
 
-    /// Warns of the founders that may have the data of an earlier cluster, since they do not answer.
-    pub(super) fn warn_of_silent(&self, facts: Facts<'_>, actions: &mut Actions) {
-        for founder in &facts.config.founders {
-            if self.answer_of(founder, facts).is_none() {
-                let text = format!(
-                    "a new, empty cluster is founded, although {founder} does not answer. If that \
-                     replica has the data of an earlier cluster, stop this one and recover from there"
-                );
-                actions.note(Level::WARN, text);
-            }
-        }
-    }
-
-    /// Performs the periodic work of a founder. `joins` is the cluster that it has found.
-    pub(super) fn tick(
-        &mut self,
-        joins: Option<&ViewId>,
-        facts: Facts<'_>,
-        actions: &mut Actions,
-    ) -> Option<Exit> {
-        self.ticks += 1;
-        if joins.is_some_and(|view| view.creator.is_some()) {
-            self.joining_for += facts.config.tick;
-            if self.joining_for >= WAIT {
-                let reason = "the creator of the new cluster has not added this replica";
-                return Some(Exit::Restart(Rejoin::default(), reason.into()));
-            }
-        } else if self.ticks % REMINDER_TICKS == FIRST_REMINDER_TICK {
-            let text = if is_empty_founder(joins, facts) {
-                self.describe_missing(facts)
-            } else {
-                format!(
-                    "waiting for the leader of the existing cluster at {}",
-                    list(&facts.config.founders)
-                )
-            };
-            actions.note(Level::INFO, text);
-        }
-        None
-    }
-
-    fn describe_missing(&self, facts: Facts<'_>) -> String {
-        let founders = &facts.config.founders;
-        let mut text = format!(
-            "waiting for a cluster to join, or for {} of the {} replicas in -b to found one",
-            founders.len() / 2 + 1,
-            founders.len()
-        );
-        for founder in founders {
-            let problem = match self.answer_of(founder, facts) {
-                Some(FounderAnswer::Empty) => continue,
-                Some(FounderAnswer::OtherList) => {
-                    "has another -b list or advertises another address"
-                }
-                Some(FounderAnswer::OtherKey) => "has another key",
-                Some(FounderAnswer::KnowsCluster) => {
-                    "belongs to an existing cluster, or waits for one"
-                }
-                Some(FounderAnswer::Waiting) => "is joining a cluster",
-                None => "does not answer",
-            };
-            text += &format!("; {founder} {problem}");
-        }
-        text
+    fn describe(&self, addresses: &[&Address]) -> String {
+        let problem = |address: &&Address| {
+            format!("{address} {}", self.answers.get(*address).unwrap_or(&PeerAnswer::NotRunning))
+        };
+        addresses.iter().map(problem).collect::<Vec<_>>().join("; ")
     }
 }
 
-/// Whether this joining replica is a founder that knows of no cluster.
-pub(super) const fn is_empty_founder(joins: Option<&ViewId>, facts: Facts<'_>) -> bool {
+/// Returns the former members of a replica that may create a cluster.
+pub(super) fn former_members(facts: Facts<'_>) -> Option<&FormerMembers> {
+    let config = facts.config;
+    // Another list of founders names another cluster.
+    let is_same_list =
+        |former: &&FormerMembers| config.founders.is_empty() || former.founders == config.founders;
+    let may_create = config.bootstrap.is_empty() && config.restore.is_none();
+    config.former_members.as_ref().filter(|_| may_create).filter(is_same_list)
+}
+
+/// Whether the answer from that address decides about the creation of a cluster.
+fn is_asked(address: &Address, facts: Facts<'_>) -> bool {
+    facts.config.founders.contains(address) || is_former_member(address, facts)
+}
+
+pub(super) fn is_former_member(address: &Address, facts: Facts<'_>) -> bool {
+    former_members(facts).is_some_and(|former| former.addresses().any(|it| it == address))
+}
+
+/// Whether that is the cluster of the former members.
+pub(super) fn is_former_cluster(cluster: ClusterId, facts: Facts<'_>) -> bool {
+    former_members(facts).is_some_and(|former| former.cluster == cluster)
+}
+
+/// Whether this joining replica is a founder that knows of no cluster to join.
+pub(super) const fn is_free_founder(joins: Option<&ViewId>, facts: Facts<'_>) -> bool {
     joins.is_none() && facts.config.bootstrap.is_empty() && !facts.config.founders.is_empty()
 }
 

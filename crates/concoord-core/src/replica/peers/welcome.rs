@@ -10,18 +10,19 @@
 //! - It refuses a replica of another cluster, of another fork, without an embedded class of the
 //!   cluster, or without support for the cluster version.
 //!
-//! A replica without `-b` that is started again after a crash would start a second cluster. So
-//! members greet the addresses of removed members, and such a replica joins the cluster that greets
-//! it ([`follows_greeting`]).
+//! A replica without `-b` that is started again after a crash may not know all members. So members
+//! greet the addresses of removed members, and such a replica joins the cluster that greets it
+//! ([`follows_greeting`]).
 
 use concoord_protocol::message::{PeerHello, Purpose, Welcome};
 use concoord_protocol::version::Versions;
 use concoord_protocol::view::{ClusterId, ReplicaId, View, ViewId};
 use tracing::Level;
 
-use super::founding::is_empty_founder;
+use super::founding::{Founding, is_former_cluster, is_free_founder};
 use crate::error::MissingClass;
 use crate::replica::base::{Facts, Phase};
+use crate::replica::events::Config;
 use crate::replica::readiness::{NotReady, text};
 
 const TWO_CLUSTERS: &str = "these are two clusters, which can't be merged. Choose the one with \
@@ -44,6 +45,7 @@ pub(super) fn hello(purpose: Purpose, facts: Facts<'_>) -> PeerHello {
 pub(super) fn check_hello(
     hello: &PeerHello,
     joins: Option<&ViewId>,
+    founding: &Founding,
     is_removal_unpersisted: bool,
     facts: Facts<'_>,
 ) -> Welcome {
@@ -54,6 +56,11 @@ pub(super) fn check_hello(
     if hello.member.id == me.id {
         // A name in `-b` may resolve to all replicas, including this one.
         return Welcome::NotYet("that is this replica itself".into());
+    }
+    if hello.view_id.is_none()
+        && let Some(answer) = answer_without_data(joins, founding, facts)
+    {
+        return answer;
     }
     if let Some(answer) = check_founding(hello, joins, facts) {
         return answer;
@@ -112,21 +119,31 @@ fn can_work_with(peer: Versions, facts: Facts<'_>) -> bool {
     peer.contains(facts.view().version.max(facts.config.member.versions.min))
 }
 
+/// Returns the answer to a replica without data, if this one has none either.
+fn answer_without_data(
+    joins: Option<&ViewId>,
+    founding: &Founding,
+    facts: Facts<'_>,
+) -> Option<Welcome> {
+    let Config { member: me, founders, rejoins, .. } = facts.config;
+    let is_empty = match facts.phase {
+        Phase::AwaitingGreeting { .. } => false,
+        Phase::Joining if me.learner || me.witness => joins.is_none() && rejoins.is_none(),
+        Phase::Joining => is_free_founder(joins, facts) && founding.are_former_members_gone(facts),
+        Phase::Joined | Phase::Leaving { .. } | Phase::Stopped => return None,
+    };
+    Some(if is_empty {
+        Welcome::Empty { address: me.address.clone(), founders: founders.clone() }
+    } else {
+        Welcome::AwaitsCluster
+    })
+}
+
 /// Returns the answer if the rules of [`founding`](super::founding) prevent the connection.
 fn check_founding(hello: &PeerHello, joins: Option<&ViewId>, facts: Facts<'_>) -> Option<Welcome> {
-    let config = facts.config;
-    let me = &config.member;
     let ours = facts.joined_view().map(View::id).or_else(|| joins.copied());
     // A view id has a creator only while its cluster is provisional.
     let must_wait = match (ours, hello.view_id) {
-        (None, None) if facts.phase == Phase::Joining && is_empty_founder(joins, facts) => {
-            let address = me.address.clone();
-            return Some(Welcome::Empty { address, founders: config.founders.clone() });
-        }
-        // A learner or a witness always waits, also for a cluster that is not founded yet.
-        (None, None) if facts.phase == Phase::Joining && !me.learner && !me.witness => {
-            return Some(Welcome::AwaitsCluster);
-        }
         (None, None) => false,
         // Only founders join a provisional cluster, and only through its creator.
         (None, Some(theirs)) => theirs.creator.is_some_and(|id| id != hello.member.id),
@@ -244,20 +261,25 @@ pub(super) fn is_left_behind(view: &View, id: ReplicaId, at: &ViewId) -> bool {
         || !at.is_ahead_of(&view.id()) && view.member(id).is_none()
 }
 
-/// Whether this cluster consists of this replica alone, and no client has ever used it.
+/// Whether this replica was given no cluster, is alone in its own, and no client has ever used that.
 fn is_untouched(facts: Facts<'_>) -> bool {
     let view = facts.view();
-    view.members.len() == 1
+    facts.config.bootstrap.is_empty()
+        && facts.config.founders.is_empty()
+        && view.members.len() == 1
         && view.recovery_epoch == 0
         && facts.machine.state().sessions.opened() == 0
 }
 
 /// Whether this replica follows the greeting of a cluster, since it has just been started or was
 /// never used.
-pub(super) fn follows_greeting(hello: &PeerHello, facts: Facts<'_>) -> bool {
+pub(super) fn follows_greeting(hello: &PeerHello, founding: &Founding, facts: Facts<'_>) -> bool {
+    let is_former = hello.view_id.is_some_and(|theirs| is_former_cluster(theirs.cluster, facts));
     let is_fresh = match facts.phase {
         // A replica that restores a backup starts a new cluster.
-        Phase::AwaitingGreeting { .. } => facts.config.restore.is_none(),
+        Phase::AwaitingGreeting { .. } => {
+            facts.config.restore.is_none() && (is_former || founding.are_former_members_gone(facts))
+        }
         Phase::Joined => is_untouched(facts) && !facts.view().is_provisional(),
         Phase::Joining | Phase::Leaving { .. } | Phase::Stopped => false,
     };

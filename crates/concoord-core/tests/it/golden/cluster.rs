@@ -240,7 +240,9 @@ impl Cluster {
             greeting: Duration::from_millis(300),
             quotas: QuotaConfig::UNLIMITED,
             keeps_history: false,
-            greeted_by: None,
+            rejoins: None,
+            former_members: None,
+            fresh_start: String::new(),
             backlog_limit: None,
         };
         node.replica = Some(match recovered {

@@ -149,9 +149,8 @@ impl World {
             }
             Action::View(view) => {
                 self.nodes[node].versions.check(view.version).unwrap();
-                if !view.is_provisional() {
-                    self.checks.established.insert(view.cluster);
-                }
+                let is_new = !view.is_provisional() && self.checks.established.insert(view.cluster);
+                self.note_view(node, view, is_new);
                 self.count_view_changes(node, view);
             }
             _ => {}

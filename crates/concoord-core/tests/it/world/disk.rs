@@ -589,6 +589,7 @@ impl World {
     pub(crate) fn lose_disk(&mut self, node: usize) {
         self.trace(node, || "loses its disk".into());
         self.record("disk lost");
+        self.clusters.lose_data(node);
         self.disk_was_lost = true;
         let others = self.up().into_iter().map(|other| self.address(other)).collect();
         self.nodes[node].disk = Disk { rejoin: others, ..Disk::default() };

@@ -26,6 +26,7 @@ impl World {
         let address = Address::from(([127, 0, 0, 1], 14_000 + u16::try_from(at).unwrap()));
         self.nodes.push(Node {
             address,
+            bootstrap: Vec::new(),
             replica: None,
             id: ReplicaId(0),
             incarnation: 0,
@@ -56,11 +57,12 @@ impl World {
     }
 
     pub(crate) fn start(&mut self, node: usize, bootstrap: Vec<Address>) {
-        self.start_incarnation(node, Rejoin { addresses: bootstrap, greeted_by: None });
+        self.nodes[node].bootstrap.clone_from(&bootstrap);
+        self.start_incarnation(node, Rejoin { addresses: bootstrap, cluster: None });
     }
 
     pub(super) fn start_incarnation(&mut self, node: usize, rejoin: Rejoin) {
-        let Rejoin { addresses: mut bootstrap, greeted_by } = rejoin;
+        let Rejoin { addresses: mut bootstrap, cluster: rejoins } = rejoin;
         self.trace(node, || format!("start {bootstrap:?}"));
         let mut id = ReplicaId(self.random.number() | 1);
         let seed = self.random.number();
@@ -82,6 +84,7 @@ impl World {
         } else {
             slot.crash_file = Default::default();
             slot.partial_file = Default::default();
+            self.clusters.lose_data(node);
         }
         if tail > 0 {
             self.record("torn tail truncated");
@@ -100,7 +103,9 @@ impl World {
         let hosting = self.new_objects(node);
         let own_code = Arc::clone(&hosting.code);
         let backlog_limit = self.nodes[node].backlog_limit;
-        let config = Config { greeted_by, backlog_limit, ..self.config(member, bootstrap, seed) };
+        let former_members = self.former_members(node).filter(|_| recovered.is_none());
+        let config = self.config(member, bootstrap, seed);
+        let config = Config { rejoins, former_members, backlog_limit, ..config };
         let slot = &mut self.nodes[node];
         slot.replica = Some(match recovered {
             Some(recovered) => match Replica::recover(config, hosting, recovered) {
@@ -155,7 +160,7 @@ impl World {
     }
 
     fn config(&self, member: Member, bootstrap: Vec<Address>, seed: u64) -> Config {
-        let is_founder = self.founders.contains(&member.address);
+        let is_founder = self.founders.contains(&member.address) && !member.witness;
         let keeps_history = member.address.port() != super::recorded::UNRECORDED_PORT;
         let config = Config {
             member,
@@ -181,7 +186,9 @@ impl World {
             greeting: Duration::from_millis(300),
             quotas: QuotaConfig::UNLIMITED,
             keeps_history,
-            greeted_by: None,
+            rejoins: None,
+            former_members: None,
+            fresh_start: "To start afresh, delete the files".into(),
             backlog_limit: None,
         };
         if !self.has_default_timeouts {
@@ -205,11 +212,19 @@ impl World {
             self.record("crash during a checkpoint");
         }
         self.nodes[node].replica = None;
+        self.end_process(node);
         self.nodes[node].disk.end = Some(end);
         self.nodes[node].paused_until = 0;
         self.break_streams(node);
         self.close_connections(node, end);
         self.report_death(node);
+    }
+
+    /// The data of a replica in memory ends with its process.
+    pub(super) fn end_process(&mut self, node: usize) {
+        if !self.nodes[node].disk.is_of(self.nodes[node].id) {
+            self.clusters.lose_data(node);
+        }
     }
 
     /// Notifies the other replicas on the same host that the process has ended.
@@ -269,6 +284,7 @@ impl World {
     /// Gives a stopped node another address.
     pub(crate) fn move_to(&mut self, node: usize, address: Address) {
         self.nodes[node].address = address;
+        self.clusters.lose_members_file(node);
     }
 
     /// Tells the replicas without a leader the addresses of all nodes, as a domain name would.
@@ -279,12 +295,6 @@ impl World {
                 self.step_replica(node, Event::Found(addresses.clone()));
             }
         }
-    }
-
-    /// Replaces the disk of a stopped node with a disk that knows of no cluster.
-    pub(crate) fn replace_disk(&mut self, node: usize) {
-        self.lose_disk(node);
-        self.nodes[node].disk.rejoin.clear();
     }
 
     /// Asks a replica to stop. It leaves the cluster first, unless it is durable.

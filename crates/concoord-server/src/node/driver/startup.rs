@@ -16,6 +16,7 @@ use concoord_protocol::worker::Salt;
 
 use super::Driver;
 use super::durability::{Disk, random};
+use super::members_file::MembersFile;
 use super::name_lookup::look_up;
 use super::restoring::{HAS_OTHER_MEMBERS, Restored, Restoring};
 use super::stored_code::OpenedFolder;
@@ -47,7 +48,8 @@ impl Driver {
         endpoint: &Endpoint,
         config: &ReplicaConfig,
         disk: &mut Disk,
-        Rejoin { addresses: mut bootstrap, greeted_by }: Rejoin,
+        members_file: &MembersFile,
+        Rejoin { addresses: mut bootstrap, cluster: rejoins }: Rejoin,
         backup: Option<Backup>,
     ) -> Result<Self, RunError> {
         let process = own_process().filter(|_| !config.hides_process);
@@ -66,7 +68,12 @@ impl Driver {
         }
         let member = Member { process: process.clone(), ..own_member(endpoint, config, disk)? };
         let core = Config { keeps_history: history.is_some(), ..core_config(config, member)? };
-        let core = Config { bootstrap, greeted_by, ..core };
+        let is_empty = recovered.is_none() && restored.is_none();
+        let only_joins = !bootstrap.is_empty() || config.join_names.is_some();
+        let asks_members = is_empty && !only_joins && config.notes_members;
+        let former_members = if asks_members { members_file.read()? } else { None };
+        let fresh_start = members_file.fresh_start();
+        let core = Config { bootstrap, rejoins, former_members, fresh_start, ..core };
         let replica = match restored {
             Some(restored) => restored_replica(core, hosting, restored),
             None => create_replica(core, hosting, recovered, config.join_names.is_some())?,
@@ -109,6 +116,7 @@ impl Driver {
             archiver,
             history,
             monitor,
+            members_file: config.notes_members.then(|| members_file.clone()),
             local_code,
             inbox,
             dns: Rc::clone(&endpoint.dns),
@@ -296,7 +304,9 @@ fn core_config(config: &ReplicaConfig, member: Member) -> io::Result<Config> {
         member,
         bootstrap: Vec::new(),
         founders: config.founders.clone(),
-        greeted_by: None,
+        rejoins: None,
+        former_members: None,
+        fresh_start: String::new(),
         restore: None,
         seed: random()?,
         tick: TICK,
