@@ -78,7 +78,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Without -b, it starts a new cluster. With -b, it joins an existing one. Replicas \
-                  that are all listed in the same -b found a cluster together if there is none.\n\n\
+                  that are all listed in the same -b found a cluster together, once all of them run.\n\n\
                   A replica keeps its data on disk. Without -w, --data-dir or --in-memory, a replica \
                   that joins does as its cluster does. A new cluster whose only class is the built-in \
                   Counter then stays in memory, and takes nothing but counters.",
@@ -702,6 +702,7 @@ fn configure(
     warn_of_tiny_quotas(config.quotas);
     config.learner = options.learner;
     config.stays_alone = options.alone;
+    config.notes_members = !options.alone && options.parent.is_none();
     config.awaits_upgrade = options.await_upgrade;
     config.conversions.may_use_files = options.convert_to_files;
     config.conversions.repeats_calls = options.repeat_calls;

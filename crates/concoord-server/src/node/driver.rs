@@ -7,6 +7,7 @@
 mod cluster_note;
 mod durability;
 mod erasing;
+mod members_file;
 mod name_lookup;
 mod performing;
 mod restoring;
@@ -30,6 +31,7 @@ use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use self::cluster_note::ClusterNote;
 pub(super) use self::durability::Disk;
 use self::erasing::ERASING_TIMEOUT;
+use self::members_file::MembersFile;
 use self::ticks::Ticks;
 use self::worker_batch::WorkerBatch;
 use crate::access::AuditLog;
@@ -139,6 +141,8 @@ async fn run_incarnations(
     mut disk: Disk,
 ) -> Result<String, RunError> {
     config.check()?;
+    // This depends on the class of the command, which the stored one replaces below.
+    let members_file = MembersFile::new(&config);
     if let Some(backup) = &config.restore {
         let added = local_code::add_classes_of(backup, &mut config.object);
         added.map_err(|error| RunError::Stopped(error.to_string()))?;
@@ -152,12 +156,14 @@ async fn run_incarnations(
     let endpoint = Endpoint::open(listener, &mut config)?;
     let mut shutdown = pin!(shutdown);
     let mut serving = Some(serving);
-    let mut rejoin = Rejoin { addresses: config.bootstrap.clone(), greeted_by: None };
+    let mut rejoin = Rejoin { addresses: config.bootstrap.clone(), cluster: None };
     // Only the first incarnation restores the backup. Later ones join an existing cluster.
     let mut restore = config.restore.take();
     loop {
+        let starting =
+            Driver::start(&endpoint, &config, &mut disk, &members_file, rejoin, restore.take());
         let mut driver = tokio::select! {
-            driver = Driver::start(&endpoint, &config, &mut disk, rejoin, restore.take()) => driver?,
+            driver = starting => driver?,
             () = &mut shutdown => return Ok("stopped before it had started".into()),
         };
         let end = driver.drive(&mut disk, &mut serving, shutdown.as_mut()).await;
@@ -173,12 +179,12 @@ async fn run_incarnations(
                 }
                 return reason.map_err(RunError::Stopped);
             }
-            End::Restart(Rejoin { addresses, greeted_by }, reason) => {
+            End::Restart(Rejoin { addresses, cluster }, reason) => {
                 drop(driver);
                 tracing::warn!("this replica restarts as a new member: {reason}");
                 disk.discard(&addresses)?;
                 let addresses = [addresses, config.bootstrap.clone()].concat();
-                rejoin = Rejoin { addresses, greeted_by };
+                rejoin = Rejoin { addresses, cluster };
             }
         }
     }
@@ -205,6 +211,8 @@ struct Driver {
     archiver: Option<Rc<RefCell<Archiver>>>,
     history: Option<Rc<History>>,
     monitor: Rc<Monitor>,
+    /// `None` unless [`ReplicaConfig::notes_members`] is set.
+    members_file: Option<MembersFile>,
     /// The code in the files of this host.
     local_code: Arc<Code>,
     cluster_note: Option<ClusterNote>,
