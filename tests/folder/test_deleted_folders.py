@@ -8,6 +8,7 @@ import signal
 from typing import TYPE_CHECKING
 
 import pytest
+from support.cluster import Cluster
 from support.folders import OPEN, Project
 from support.processes import runs
 from support.waiting import until
@@ -104,3 +105,21 @@ def test_moved_folder_loses_nothing(project: Project) -> None:
     assert not list(moved.glob("*/socket-*"))
     moved.rename(project.data)
     assert project.output(OPEN + "print(cart.show())") == "[1, 2, 3]"
+
+
+@pytest.mark.parametrize("destroy", [delete, empty, replace])
+def test_next_write_is_not_answered(project: Project, destroy) -> None:
+    with project.running(PROGRAM) as program:
+        assert program.ask("cart.add(1)") == "1"
+        destroy(project.data)
+        assert program.ask("outcome(cart.add, 2)").startswith("FolderError")
+
+
+def test_lone_replica_answers_no_write_without_its_folder(tmp_path: Path) -> None:
+    with Cluster(tmp_path, "--data-dir=data") as cluster:
+        cluster.start("concoord.object.counter.Counter")
+        cluster.ask("call", "increment")
+        delete(tmp_path / "data")
+        assert cluster.run("call", "increment", "--timeout=1s", "-b", cluster.bootstrap).returncode
+        assert cluster.replicas[0].wait(60) != 0
+        assert GONE in cluster.log(0)

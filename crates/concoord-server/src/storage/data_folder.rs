@@ -13,7 +13,7 @@ use concoord_sqlite::Sqlite;
 use tokio::sync::watch;
 
 use super::file_io::{Kind, delete, sync_folder, write_whole};
-use super::folder_watch::LOCK;
+use super::folder_watch::{LOCK, is_gone};
 use super::identity_file::{FORMAT, FolderOwner, IDENTITY, Identity};
 use super::reserve::Reserve;
 use super::storage_error::StorageError;
@@ -328,6 +328,11 @@ impl DataFolder {
     /// Persisted data is damaged or missing.
     pub(super) fn damaged(&self, flaw: &str) -> StorageError {
         StorageError::damaged(&self.path, flaw)
+    }
+
+    /// Whether the folder was deleted or replaced since it was opened.
+    pub(super) fn is_gone(&self) -> bool {
+        is_gone(&self.path, &self.lock)
     }
 
     pub(super) fn failed(&self, error: io::Error) -> StorageError {

@@ -4,9 +4,9 @@
 //! folder that was only moved keeps its files, so nothing is lost. Its replica ends when it next needs
 //! a new file.
 //!
-//! A thread checks the folder regularly, so appending to the log costs nothing more. The storage also
-//! checks before it creates, renames or deletes a file, so that it never changes another folder that
-//! has taken the path.
+//! A thread checks the folder regularly. The storage also checks before it creates, renames or deletes a
+//! file, so that it never changes another folder that has taken the path. Each replica, also one without
+//! `--alone`, checks after each write of its log, and before it confirms that write.
 //!
 //! The file `lock` stands for the whole folder, since no replica ever deletes or renames that file.
 //! `concoord/_client/folder/marker.py` applies the same rule in the programs.
@@ -61,8 +61,7 @@ pub fn stop() {
 /// Ends the process if it watches a folder, and that folder was deleted or replaced.
 pub fn end_if_gone() {
     let Some(watched) = WATCHED.get() else { return };
-    // Other errors, such as those of a failing disk, prove nothing.
-    if watched.is_gone().unwrap_or(false) && !IS_STOPPED.load(Ordering::SeqCst) {
+    if is_gone(&watched.folder, &watched.lock) && !IS_STOPPED.load(Ordering::SeqCst) {
         let folder = watched.folder.display();
         (watched.end)(&format!(
             "{folder} was deleted or replaced while it was open, so its replica ends"
@@ -77,17 +76,15 @@ struct WatchedFolder {
     end: EndProcess,
 }
 
-impl WatchedFolder {
-    fn is_gone(&self) -> io::Result<bool> {
-        let opened = self.lock.metadata()?;
-        match self.folder.join(LOCK).metadata() {
-            Ok(found) => Ok(found.dev() != opened.dev() || found.ino() != opened.ino()),
-            Err(error)
-                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
-            {
-                Ok(opened.nlink() == 0 || self.folder.exists())
-            }
-            Err(error) => Err(error),
+/// Returns whether the folder in which `lock` was opened was deleted or replaced.
+pub(super) fn is_gone(folder: &Path, lock: &File) -> bool {
+    // Other errors, such as those of a failing disk, prove nothing.
+    let Ok(opened) = lock.metadata() else { return false };
+    match folder.join(LOCK).metadata() {
+        Ok(found) => found.dev() != opened.dev() || found.ino() != opened.ino(),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            opened.nlink() == 0 || folder.exists()
         }
+        Err(_) => false,
     }
 }

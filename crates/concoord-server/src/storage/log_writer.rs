@@ -18,6 +18,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::data_folder::DataFolder;
 use super::discard::delete_discarded_for;
 use super::file_io::{Buffer, Segment, is_full, lacks_space, read_segment};
+use super::folder_watch::end_if_gone;
 use super::identity_file::Identity;
 use super::log_size::LogSize;
 use super::messages::{
@@ -249,6 +250,7 @@ impl LogWriter {
                 self.is_unmarked = true;
                 self.ends_at.get_or_insert_with(|| Instant::now() + SEGMENT_AGE_MAX);
             }
+            self.check_folder()?;
             self.report(StorageEvent::Persisted(batch.number));
             // A snapshot replaces older snapshots and segments only when the records that follow it
             // are persisted, too. Until then, the log on disk is the old one and needs them.
@@ -257,6 +259,15 @@ impl LogWriter {
             }
         }
         Ok(())
+    }
+
+    /// Fails if the folder was deleted or replaced. Writes to its open files still succeed, but are lost.
+    fn check_folder(&self) -> Result<(), String> {
+        if !self.folder.is_gone() {
+            return Ok(());
+        }
+        end_if_gone();
+        Err(format!("{} was deleted or replaced while it was open", self.folder.path().display()))
     }
 
     /// Marks the folder as used before the first write. Returns whether it is marked.
