@@ -71,6 +71,7 @@ use concoord_protocol::host::Rounded;
 use concoord_protocol::message::{
     AdminRequest, Answer, ClientHello, PeerHello, Purpose, Request, StepProgress, Welcome,
 };
+use concoord_protocol::quota::Refusing;
 use concoord_protocol::view::{Member, ReplicaId, View};
 use concoord_store::{StoreError, Summaries};
 use tracing::Level;
@@ -823,6 +824,14 @@ impl Replica {
     /// Passes the queued commands and reads to the consensus, or to the leader.
     fn submit_requests(&mut self) {
         self.advance_renewal();
+        // A refusal may be from before a restart. Its end must not wait for a tick, which the first calls
+        // could overtake.
+        if self.base.machine.state().quotas.disks != Refusing::Nothing {
+            let command = self.snapshots.measure_disks(self.base.facts(), &mut self.actions);
+            if let Some(command) = command {
+                self.requests.enqueue_before_calls(command);
+            }
+        }
         self.base.catch_up.note_hold(self.snapshots.disks().is_log_too_long(), &self.base.machine);
         let capacity = self.capacity();
         let bytes_max = self.snapshots.unfinished_bytes_max();

@@ -6,6 +6,9 @@ use std::sync::OnceLock;
 use concoord_store::StoreError;
 use rusqlite::{ErrorCode, ffi};
 
+/// The text of [`StoreError::Full`] if SQLite has found the disk full.
+pub const NO_SPACE: &str = "no space is left on the disk";
+
 /// A [`StoreError`] into which `?` can convert.
 pub(crate) struct Error(pub(crate) StoreError);
 
@@ -41,7 +44,7 @@ impl From<rusqlite::Error> for Error {
             return damaged(&words);
         };
         Self(match (code, i32::from(extended_code)) {
-            (ErrorCode::DiskFull, _) => StoreError::Full("no space is left on the disk".into()),
+            (ErrorCode::DiskFull, _) => StoreError::Full(NO_SPACE.into()),
             (_, ffi::SQLITE_IOERR_DATA) => {
                 StoreError::Damaged("a page has a wrong checksum".into())
             }

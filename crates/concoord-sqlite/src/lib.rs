@@ -33,6 +33,7 @@ use concoord_store::{Memory, StoreError};
 
 use self::database::Database;
 use self::error::Failure;
+pub use self::error::NO_SPACE;
 use self::file::Kind;
 use self::view::View;
 use self::writer::Writer;

@@ -467,8 +467,18 @@ impl Snapshots {
             }
         }
         self.checkpoints.bytes_max = self.disks.checkpoint_bytes_max();
-        commands.extend(self.disks.tick(store, facts, actions));
+        commands.extend(self.measure_disks(facts, actions));
         commands
+    }
+
+    /// Compares the usage with the disks. Returns the command that a leader must propose, if any.
+    pub(crate) fn measure_disks(
+        &mut self,
+        facts: Facts<'_>,
+        actions: &mut Actions,
+    ) -> Option<Command> {
+        let store = self.checkpoints.store_state(&self.summaries, self.failure.is_some());
+        self.disks.tick(store, facts, actions)
     }
 
     pub(crate) const fn disks(&self) -> &Disks {

@@ -61,6 +61,11 @@ pub(crate) struct Converted {
 pub(crate) struct ConversionError(Vec<Failure>);
 
 impl ConversionError {
+    /// Whether a full disk has stopped the conversion.
+    pub(crate) fn lacks_space(&self) -> bool {
+        self.0.iter().any(|failure| failure.error.lacks_space())
+    }
+
     /// Whether only the old code could have told the names of the stored fields.
     pub(crate) fn lacks_field_names(&self) -> bool {
         self.0.iter().any(|failure| matches!(failure.error, BackupError::OwnCode(_)))
@@ -108,7 +113,12 @@ impl Conversion {
             let loaded = this.load_present_files(spec).await;
             this.add(Files::Present, loaded, spec);
         }
-        if this.targets.is_empty() { Err(ConversionError(this.failures)) } else { Ok(this) }
+        let lacks_space = this.failures.iter().any(|failure| failure.error.lacks_space());
+        if this.targets.is_empty() || lacks_space {
+            Err(ConversionError(this.failures))
+        } else {
+            Ok(this)
+        }
     }
 
     /// Loads the stored classes from the files of this host, by the rules of an upgrade that keeps
@@ -175,6 +185,10 @@ impl Conversion {
                     }
                     let target = differences(&stored, &code);
                     return Ok(Converted { snapshot, code, target });
+                }
+                // The objects may fit this target, so the next one must not get them instead.
+                Err(error) if error.lacks_space() => {
+                    return Err(ConversionError(vec![Failure { files, error }]));
                 }
                 Err(error) => failures.push(Failure { files, error }),
             }

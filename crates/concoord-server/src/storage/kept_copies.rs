@@ -20,7 +20,7 @@ use super::backup_file::BackupFile;
 use super::data_folder::{CRASH_RECORD, DataFolder, OPEN_FOLDER, PARTIAL};
 use super::file_io::{Kind, sync_folder, write_whole};
 use super::identity_file::IDENTITY;
-use super::storage_error::StorageError;
+use super::storage_error::{StorageError, advice_for};
 use crate::date::wall_ms;
 
 const KEPT: usize = 3;
@@ -194,7 +194,11 @@ impl KeptCopies {
             Ok(path)
         };
         keep().map_err(|error: io::Error| {
-            StorageError::new(folder, format_args!(" can't take a copy of the data: {error}"))
+            let advice = advice_for(&error);
+            StorageError::new(
+                folder,
+                format_args!(" can't take a copy of the data: {error}{advice}"),
+            )
         })
     }
 

@@ -4,6 +4,8 @@ use std::fmt::Display;
 use std::io;
 use std::path::Path;
 
+use super::file_io::lacks_space;
+
 /// Why a data folder can't be used, and what to do.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
@@ -74,7 +76,8 @@ impl StorageError {
     }
 
     pub(super) fn io(path: &Path, error: io::Error) -> Self {
-        Self::new(path, format_args!(" can't be used: {error}"))
+        let advice = advice_for(&error);
+        Self::new(path, format_args!(" can't be used: {error}{advice}"))
     }
 
     /// The mode of the folder can't be changed.
@@ -98,6 +101,11 @@ impl StorageError {
         );
         Self::new(folder, text)
     }
+}
+
+/// Returns the sentence that follows this error in a message; it may be empty.
+pub(super) fn advice_for(error: &io::Error) -> &'static str {
+    if lacks_space(error) { ". Free some space on its disk, and try again" } else { "" }
 }
 
 /// Returns a path as one word of a shell command, for advice that users copy.

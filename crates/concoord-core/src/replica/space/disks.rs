@@ -78,8 +78,8 @@ pub(crate) struct Disks {
     /// the others.
     reported: Need,
     /// Which calls to refuse for lack of disk space: the choice that this replica has last proposed
-    /// as the leader.
-    proposed: Need,
+    /// as the leader, if it has proposed any.
+    proposed: Option<Need>,
     /// When each other member has last reported that the log waiting for its worker exceeds its limit.
     long_logs: BTreeMap<ReplicaId, Duration>,
     admission: Admission,
@@ -266,12 +266,11 @@ impl Disks {
             self.admission = Admission::DelayingRefusal;
             return None;
         }
-        let is_pending =
-            self.proposed.refusing == needed && now < self.proposed.at + PROPOSAL_TIMEOUT;
-        if needed == present || is_pending {
+        let is_pending = |it: &Need| it.refusing == needed && now < it.at + PROPOSAL_TIMEOUT;
+        if needed == present || self.proposed.as_ref().is_some_and(is_pending) {
             return None;
         }
-        self.proposed = Need { refusing: needed, at: now };
+        self.proposed = Some(Need { refusing: needed, at: now });
         Some(Command::Disks(needed))
     }
 }

@@ -3,6 +3,7 @@
 use concoord_core::error::RestoreError;
 use concoord_core::format::snapshot_file::SnapshotError;
 use concoord_protocol::code::Code;
+use concoord_sqlite::NO_SPACE;
 
 use crate::hosting::worker::LoadError;
 
@@ -26,6 +27,26 @@ pub(crate) enum BackupError {
          options -o of the replicas that have written it."
     )]
     WithoutCode(LoadError),
+}
+
+impl BackupError {
+    /// Whether a full disk is the cause. The errors of workers and of their stores arrive as text.
+    pub(crate) fn lacks_space(&self) -> bool {
+        let text = self.to_string();
+        [NO_SPACE, "No space left on device", "Disk quota exceeded"]
+            .iter()
+            .any(|it| text.contains(it))
+    }
+
+    /// Returns the message, with the right advice also if the disk is full.
+    pub(crate) fn explain(&self) -> String {
+        if self.lacks_space() {
+            "the backup can't be restored, since the disk is full. Free some space, and try again"
+                .into()
+        } else {
+            self.to_string()
+        }
+    }
 }
 
 /// Passes on a result of the backup's own code. Returns `None` if that does not run and is not needed.

@@ -149,8 +149,7 @@ async fn import(
         let store = store.store.clone();
         let imported = spawn_blocking(move || tables.import(store)).await;
         let imported = imported.expect("an import does not panic");
-        snapshot.content =
-            Content::Tables(imported.map_err(|it| BackupError::from(it).to_string())?);
+        snapshot.content = Content::Tables(imported.map_err(|it| BackupError::from(it).explain())?);
     }
     match plan {
         Plan::Convert(conversion) => {
@@ -163,9 +162,9 @@ async fn import(
             let target = (Arc::new(code), rule);
             match migrate_snapshot(snapshot, target, fields.into(), &config.object, store).await {
                 Err(BackupError::Migration(error)) if !classes_without_code.is_empty() => {
-                    Err(BackupError::WithoutCode(error).to_string())
+                    Err(BackupError::WithoutCode(error).explain())
                 }
-                migrated => migrated.map_err(|error| error.to_string()),
+                migrated => migrated.map_err(|error| error.explain()),
             }
         }
     }
@@ -186,6 +185,10 @@ fn succeed(backup: &mut Snapshot, replaced: &Recovered) -> Result<Kept, RunError
 }
 
 fn refusal(error: &ConversionError) -> String {
+    if error.lacks_space() {
+        return "the backup must be converted, but the disk is full. Free some space, and try again"
+            .into();
+    }
     let advice = if error.lacks_field_names() {
         "Install what that code imports. As a last resort, --by-position assigns the stored values to \
          the present fields in their order. That is wrong if a dataclass, named tuple or enum has changed."

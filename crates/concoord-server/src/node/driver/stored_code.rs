@@ -136,6 +136,13 @@ impl OpenedFolder<'_> {
     }
 
     fn refusal(&self, error: &ConversionError) -> RunError {
+        if error.lacks_space() {
+            return stopped(
+                "its objects must be converted to the present Python and packages, but the disk is full\n\
+                 The folder is unchanged. Free some space, and open the folder again. The conversion needs \
+                 room for a copy of the objects, and for a backup.",
+            );
+        }
         let folder = shell_word(self.storage.path());
         let advice = if error.lacks_field_names() {
             format!(
