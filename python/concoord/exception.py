@@ -200,7 +200,7 @@ class CallTimeoutError(ConcoordError, TimeoutError):
 
 
 class OverloadedError(CallTimeoutError):
-    """The cluster had too many other calls to run this call within its timeout.
+    """The cluster could not run this call within its timeout, for other calls or for a restore.
 
     >>> import time
     >>> from concoord.exception import OverloadedError

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import shutil
 import signal
+import sys
 
 import pytest
 from support.cluster import DURABLE, NEVER_ALONE, Cluster
@@ -15,6 +17,7 @@ from support.packages import Tea
 pytestmark = pytest.mark.cluster
 
 COUNTER = "concoord.object.counter.Counter"
+MAP = "concoord.object.map.Map"
 REFUSED = 8
 
 # One record of this class is larger than a call, and the others fill several batches.
@@ -133,3 +136,74 @@ def test_ctrl_c_ends_the_command_also_after_a_conversion(project, cluster):
     restore.send_signal(signal.SIGINT)
     assert restore.wait(60) == 130
     assert cluster.ask("call", "getvalue") == "1\n"
+
+
+WRITER = """
+import concoord, sys
+from concoord.exception import CallTimeoutError, SessionExpiredError
+with concoord.Session(sys.argv[1]) as db:
+    counter = db.get(concoord.proxy.Counter, "writes")
+    while True:
+        try:
+            counter.increment()
+            print(counter.getvalue(), flush=True)
+        except (CallTimeoutError, SessionExpiredError):
+            break
+"""
+
+
+def count_writes(cluster: Cluster) -> int:
+    return int(cluster.ask("call", f"--class={COUNTER}", "--name=writes", "getvalue"))
+
+
+def test_undo_brings_back_each_answered_write(project, cluster):
+    project.output(OPEN + FILL)
+    cluster.start(COUNTER, 3)
+    with (cluster.folder / "answers").open("w") as answers:
+        command = sys.executable, "-c", "import concoord.proxy" + WRITER, cluster.bootstrap
+        writer = cluster.spawn("writer", *command, stdout=answers)
+    cluster.until(lambda: count_writes(cluster) > 0)
+    cluster.ask("restore", project.data, "--replace", "--save-as=undo")
+    assert writer.wait(60) == 0, cluster.logs()
+    answered = int((cluster.folder / "answers").read_text().split()[-1])
+    assert count_writes(cluster) == 0
+    cluster.ask("restore", "undo", "--replace")
+    # The answer to the last write, or to the read after it, may have been lost.
+    assert count_writes(cluster) - answered in (0, 1)
+
+
+@pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGSTOP])
+def test_cluster_opens_again_and_never_switches_if_the_command_stands_still(project, cluster, how):
+    def increment(timeout):
+        return cluster.run("call", "increment", f"--timeout={timeout}", "-b", cluster.bootstrap)
+
+    project.output(OPEN + "cart.add(1)")
+    cluster.start(COUNTER, 1, "--session-timeout=4s")
+    cluster.ask("call", f"--class={MAP}", "put", json.dumps([1, "x" * 100_000]))
+    # The backup does not fit into this pipe, so the command waits until the test reads it.
+    os.mkfifo(cluster.folder / "pipe")
+    words = "restore", project.data, "--replace", "--save-as=pipe", "-b", cluster.bootstrap
+    restore = cluster.spawn("restore", *cluster.program, *words)
+    with (cluster.folder / "pipe").open("rb") as pipe:
+        pipe.read(1)
+        assert cluster.ask("call", "getvalue") == "0\n"
+        # On a slow machine, the timeout may come before the refusal.
+        cluster.until(lambda: "is being restored" in increment("2s").stderr)
+        restore.send_signal(how)
+        assert increment("60s").returncode == 0
+        restore.send_signal(signal.SIGCONT)
+        pipe.read()
+    assert restore.wait(60) != 0
+    assert cluster.ask("call", "getvalue") == "1\n"
+
+
+def test_queues_are_paused_until_the_printed_command(project, cluster):
+    project.output(OPEN + "db.jobs('my mail').start('send')")
+    assert project.command("snapshot", "save", "saved", "-b", "./data").returncode == 0
+    cluster.start(COUNTER)
+    restore = "restore", project.folder / "saved", "--trust", "-b", cluster.bootstrap
+    advice = cluster.run(*restore).stderr
+    assert "is paused" in cluster.run("jobs", "-b", cluster.bootstrap).stderr
+    assert cluster.ask("calls", "list", "--json").strip() == "[]"
+    cluster.output(*shlex.split(advice.partition("\n  concoord ")[2]))
+    assert "is paused" not in cluster.run("jobs", "-b", cluster.bootstrap).stderr

@@ -83,10 +83,25 @@ def test_restore_keeps_revocations_and_tells_readers_of_events(project: Project)
     assert "revoked" in project.command("objects", "-b", "./data", "--key", "web.token").stderr
 
 
-def test_restore_can_pause_the_queues_of_jobs(project: Project) -> None:
-    project.output(OPEN + "db.jobs('mail').start('send')")
-    succeed(project, "restore", "./data", "-b", "./new", "--pause-jobs")
-    assert "is paused" in project.command("jobs", "-b", "./new").stderr
+def test_backup_with_an_unfinished_job_pauses_the_queues(project: Project) -> None:
+    def pauses(*words: str) -> bool:
+        done = project.command("restore", *words, "-b", "./new", "--replace")
+        assert done.returncode == 0, done.stderr
+        (queue,) = json.loads(succeed(project, "jobs", "-b", "./new", "--json"))
+        assert ("concoord jobs resume mail -b /" in done.stderr) == queue["paused"]
+        return queue["paused"]
+
+    project.output(OPEN + "db.jobs('mail').start('send', id='1')")
+    succeed(project, "snapshot", "save", "unfinished", "-b", "./data")
+    assert pauses("unfinished")
+    assert not pauses("unfinished", "--no-pause-jobs")
+    assert not pauses("./data")
+    assert pauses("./data", "--pause-jobs")
+
+    succeed(project, "jobs", "cancel", "mail", "1", "-b", "./data")
+    succeed(project, "snapshot", "save", "finished", "-b", "./data")
+    assert not pauses("finished")
+    assert succeed(project, "calls", "list", "-b", "./new", "--json").strip() == "[]"
 
 
 @pytest.mark.usefixtures("_saved")

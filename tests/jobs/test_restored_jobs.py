@@ -64,5 +64,8 @@ def test_jobs_started_by_timers_schedules_and_steps_keep_their_step_keys(tmp_pat
         cluster.environment["CONCOORD_TEST_CLOCK"] = str(clock)
         cluster.restore(tmp_path / "backup", None, tmp_path / "new")
         assert "Leases that have ended since then are valid again" in cluster.logs()
+        # The backup has no job, but its schedule starts one again.
+        assert f"concoord jobs resume fees -b '{cluster.bootstrap}'" in cluster.logs()
         jobs = queue_of(cluster, keys := [])
+        assert jobs.resume()
         assert run_all(cluster, jobs, keys) == before

@@ -18,6 +18,7 @@ mod blocking;
 mod calls;
 pub(crate) mod catalog;
 mod closed_time;
+mod closure;
 mod containment;
 pub(crate) mod directory;
 mod edits;
@@ -206,6 +207,9 @@ impl Machine {
         };
         // Its operator has gone. A backup has no deferred steps.
         self.state.upgrade = None;
+        if self.state.is_closed() {
+            self.state.restores.drop_pending();
+        }
         // These were chosen for other hosts.
         self.state.quotas = Quotas::default();
         // The time since the backup is no outage.
@@ -324,8 +328,12 @@ impl Machine {
             self.state.skip_steps_lost_by_force();
         }
         self.state.events.advance(self.state.monotonic_ms());
-        let outage_ms =
-            self.outage_start_ms.take().map(|start| self.state.clock_ms.saturating_sub(start));
+        let closed_since_ms = self.state.reopen();
+        let outage_start_ms = closed_since_ms.into_iter().chain(self.outage_start_ms.take()).min();
+        if self.state.is_closed() {
+            return self.recorder.begin(&self.state, index);
+        }
+        let outage_ms = outage_start_ms.map(|start| self.state.clock_ms.saturating_sub(start));
         if let Some(length_ms) = outage_ms {
             self.state.idempotency_keys.postpone(length_ms);
         }
@@ -347,6 +355,9 @@ impl Machine {
         if at.state.containment.due().is_some_and(|due| due <= at.state.clock_ms) {
             steps.restrict(at, Containment::expire);
         }
+        if closed_since_ms.is_some() {
+            steps.send_internal(at, HostedStep::Fire(u32::MAX));
+        }
     }
 
     /// Applies a command of the entry at `index`, after [`Machine::begin`].
@@ -359,6 +370,9 @@ impl Machine {
         command: Command,
         effects: &mut dyn FnMut(Effect),
     ) -> Result<(), MissingClass> {
+        if self.state.drops(&command) {
+            return Ok(());
+        }
         let Self { state, objects, steps, recorder, term, .. } = self;
         let at = &mut Applying { index, state, recorder, effects };
         match command {
@@ -374,6 +388,8 @@ impl Machine {
             Command::Call(call) => calls::apply(at, objects, steps, call, None),
             Command::LimitedCall(call, lack) => calls::apply(at, objects, steps, call, Some(lack)),
             Command::Refuse(call) => refuse(at, call),
+            // Only a step can cancel a call that has begun.
+            Command::Cancel(call) if at.state.is_closed() => refuse(at, call),
             Command::Cancel(call) => cancel(at, objects, steps, call),
             Command::Acknowledge { session, acked, received } => {
                 at.state.sessions.acknowledge(session, acked, &received);
@@ -625,18 +641,23 @@ impl Machine {
 
     /// Returns the log time at which the next timer outside the worker fires.
     pub(crate) fn own_due(&self) -> Option<u64> {
+        if self.state.is_closed() {
+            return self.state.reopens_at();
+        }
         self.state.waits.next().into_iter().chain(self.state.containment.due()).min()
     }
 
     /// Returns the log time of the next entry that only deletes idempotency keys. That entry comes a
     /// minute late, to delete many.
     pub(crate) fn keys_due(&self) -> Option<u64> {
-        Some(self.state.idempotency_keys.next_expiry()?.saturating_add(60_000))
+        let expiry = self.state.idempotency_keys.next_expiry().filter(|_| !self.state.is_closed());
+        Some(expiry?.saturating_add(60_000))
     }
 
     /// Returns the log time at which the next timer of the worker fires.
     pub(crate) fn worker_due(&self) -> Option<u64> {
-        let due = self.steps.due.filter(|_| self.has_worker() && !self.state.is_paused())?;
+        let may_fire = self.has_worker() && !self.state.is_paused() && !self.state.is_closed();
+        let due = self.steps.due.filter(|_| may_fire)?;
         Some(due.max(self.state.containment.rest_until_ms))
     }
 
@@ -813,7 +834,11 @@ fn end_session(
     if !at.state.sessions.close(session) {
         return false;
     }
-    release_sessions(at, objects, steps, &[session]);
+    if at.state.is_closed() {
+        at.state.restores.release_later(session);
+    } else {
+        release_sessions(at, objects, steps, &[session]);
+    }
     true
 }
 

@@ -15,6 +15,7 @@ pub(crate) mod node_error;
 pub(crate) mod node_thread;
 pub(crate) mod process_watch;
 pub(crate) mod replica_handle;
+pub mod restored_jobs;
 pub(crate) mod run_error;
 pub(crate) mod test_clock;
 

@@ -28,8 +28,11 @@ pub enum Error {
         /// What the cluster was waiting for, or why it could not be reached.
         reason: Option<String>,
     },
-    /// The cluster had no time for the call within its timeout. The call has not run, and never will.
-    #[error("the cluster is overloaded: the call could not run within {timeout:?}, and never will")]
+    /// The cluster had no time for the call within its timeout, or a restore has held the call. The call has
+    /// not run, and never will.
+    #[error(
+        "the cluster is overloaded or is being restored: the call could not run within {timeout:?}, and never will"
+    )]
     Overloaded {
         /// The timeout.
         timeout: Duration,

@@ -18,7 +18,7 @@ use crate::output::note;
 pub(crate) struct FolderOptions {
     /// Read the last checkpoint of a closed folder, without the calls and timers that follow it
     #[arg(long)]
-    last_checkpoint: bool,
+    pub(crate) last_checkpoint: bool,
     /// End with code 9, and print nothing, if only a replica can read the folder; for the Python
     /// package, which then starts one
     #[arg(long, hide = true)]

@@ -158,7 +158,8 @@ impl Source {
             BUFFER_BYTES,
             tempfile::tempfile_in(folder).map_err(unwritten)?,
         );
-        let (.., file) = transfer::request_backup(connection, request, timeout, folder, || file)?;
+        let (.., file) =
+            transfer::request_backup(connection, request, timeout, folder, || file, &mut || {})?;
         let file = file.into_inner().map_err(|error| unwritten(error.into()))?;
         Self::check(Ok(file), "the backup".into(), &cluster.credentials()?.path())
     }

@@ -33,6 +33,7 @@ pub(crate) fn connect(
 
 /// Sends a `request` such as [`Request::Backup`], and writes the backup to what `open` returns once it
 /// arrives. Returns its metadata, its state, the bytes of its object, and the writer. Errors name `file`.
+/// Calls `on_progress` for each message of the replica.
 #[expect(clippy::wildcard_enum_match_arm, reason = "other answers are ignored")]
 pub(crate) fn request_backup<W: Write>(
     connection: &mut ReplicaConnection,
@@ -40,11 +41,13 @@ pub(crate) fn request_backup<W: Write>(
     timeout: Duration,
     file: &Path,
     open: impl FnOnce() -> W,
+    on_progress: &mut dyn FnMut(),
 ) -> Result<(SnapshotMetadata, Snapshot, Option<u64>, W), Failure> {
     let unwritten = |error| not_written(file, &error);
     connection.send(request).map_err(broken)?;
+    let mut receive = || connection.receive(timeout).inspect(|_| on_progress()).map_err(broken);
     let (metadata, header) = loop {
-        match connection.receive(timeout).map_err(broken)? {
+        match receive()? {
             Answer::Backup(metadata, header) => break (metadata, header),
             Answer::Admin(AdminResponse::Refused(reason)) => {
                 return Err(Failure::new(Exit::Refused, escape::line(&reason)));
@@ -62,7 +65,7 @@ pub(crate) fn request_backup<W: Write>(
     // The description at the end needs the state, but not the object, which may be large.
     let mut state = BytesMut::new();
     while progress.position() < bytes {
-        let part = match connection.receive(timeout).map_err(broken)? {
+        let part = match receive()? {
             Answer::Part(part) => part,
             Answer::NoBackup(reason) => return Err(Failure::failed(escape::line(&reason))),
             _ => continue,

@@ -18,7 +18,7 @@ use crate::options::cluster::ClusterOptions;
 use crate::options::parse::seconds;
 use crate::output::{IntegerOptions, note, say, say_json, say_result};
 
-pub(crate) const CLASS: &str = "concoord.object.jobs.Jobs";
+pub(crate) const CLASS: &str = concoord_server::node::restored_jobs::JOBS;
 
 /// The most jobs that the method `find` returns.
 const PAGE_JOBS_MAX: usize = 1000;
@@ -161,19 +161,6 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
         Action::Resume(Queue { queue }) => switch(&queues, queue, "resume", json),
         Action::Workers(Queue { queue }) => workers(&queues, queue, json),
     }
-}
-
-/// Pauses all queues, and returns their names.
-pub(crate) fn pause_all(bootstrap: concoord::Bootstrap) -> Result<Vec<String>, Failure> {
-    // The worker may still be loading the classes.
-    let timeout = Duration::from_mins(2);
-    let client = Client::of(bootstrap, ClientOptions { timeout, ..ClientOptions::default() });
-    let queues = Queues { client, timeout };
-    let names = queues.names()?;
-    for name in &names {
-        queues.call(name, "pause", vec![])?;
-    }
-    Ok(names)
 }
 
 /// Pauses or resumes a queue. It is no error if that changes nothing.

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use self::replacement::Replacement;
 use crate::backup::folder_source::FolderOptions;
 use crate::backup::source::AtOption;
+use crate::commands::snapshot::job_options::JobOptions;
 use crate::exit::{EXIT_CODES, Exit, Failure};
 use crate::options::cluster::{ClusterOptions, KeyOption, folder_in};
 
@@ -43,9 +44,8 @@ pub(crate) struct Options {
     /// the replicas
     #[arg(long)]
     trust: bool,
-    /// Pause all queues of jobs before any worker can connect
-    #[arg(long)]
-    pause_jobs: bool,
+    #[command(flatten)]
+    jobs: JobOptions,
     /// The last resort if the names of the stored fields are unknown: assign the stored values to the
     /// present fields in their order. Values are wrong if a data class has changed
     #[arg(long)]
@@ -65,7 +65,7 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
         may_replace: options.replace,
         is_dry_run: options.dry_run,
         is_trusted: options.trust,
-        pauses_jobs: options.pause_jobs,
+        jobs: options.jobs.for_source(&options.source, options.folder.last_checkpoint),
         is_by_position: options.by_position,
         installed,
     };

@@ -1,5 +1,6 @@
 //! `concoord snapshot`: saves backups of a running cluster, and starts clusters from them.
 
+pub(crate) mod job_options;
 pub(crate) mod restore_options;
 
 use std::io::{self, BufWriter};
@@ -117,7 +118,9 @@ pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
             let replace = restoring.replace;
             let backup =
                 Backup { metadata, snapshot, tables, fields, classes_without_code, replace };
-            replica::run(options, installed, Some((backup, *restoring)))
+            let mut restoring = restoring.clone();
+            restoring.jobs = restoring.jobs.for_source(file, false);
+            replica::run(options, installed, Some((backup, restoring)))
         }
         Command::Show(Show { file, at, key, json }) => {
             let BackupFile { metadata, snapshot, content_bytes, signer, .. } =
@@ -177,10 +180,11 @@ pub(crate) fn write_backup(
     timeout: Duration,
 ) -> Result<Json, Failure> {
     let connection = connect(cluster, timeout)?;
-    write_requested_backup(output, file, cluster, connection, &Request::Backup, timeout)
+    write_requested_backup(output, file, cluster, connection, &Request::Backup, timeout, &mut || {})
 }
 
-/// Like [`write_backup`], for the backup that `request` asks of one replica.
+/// Like [`write_backup`], for the backup that `request` asks of one replica. Calls `on_progress` for each
+/// message of that replica.
 pub(crate) fn write_requested_backup(
     output: BackupOutput,
     file: &Path,
@@ -188,6 +192,7 @@ pub(crate) fn write_requested_backup(
     mut connection: ReplicaConnection,
     request: &Request,
     timeout: Duration,
+    on_progress: &mut dyn FnMut(),
 ) -> Result<Json, Failure> {
     let key_file = cluster.credentials()?.path();
     let mut signer = None;
@@ -200,7 +205,7 @@ pub(crate) fn write_requested_backup(
         Signed::new(key, BufWriter::with_capacity(BUFFER_BYTES, output))
     };
     let (metadata, snapshot, object, signed) =
-        request_backup(&mut connection, request, timeout, file, sign)?;
+        request_backup(&mut connection, request, timeout, file, sign, on_progress)?;
     finish(signed).map_err(|error| not_written(file, &error))?;
     describe(&metadata, &snapshot, object, signer)
 }

@@ -45,6 +45,11 @@ impl ClusterOptions {
         }
     }
 
+    /// Returns the value of `-b`.
+    pub(crate) fn boot_as_given(&self) -> &str {
+        &self.boot
+    }
+
     /// Returns the data folder that `-b` names, if it names an existing one.
     pub(crate) fn folder(&self) -> Option<PathBuf> {
         folder_in(&self.boot).filter(|folder| ClosedFolder::exists(folder))

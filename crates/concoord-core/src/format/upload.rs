@@ -29,9 +29,10 @@ const RECORD_BYTES: usize = 20;
 /// What one call of an upload does.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Part {
-    /// Changes nothing, and returns the [`RestoreStatus`].
+    /// Returns the [`RestoreStatus`]. Like each other part, it shows that the operator of a pending restore
+    /// is making progress.
     Status,
-    /// Begins a restore that belongs to the session of the call.
+    /// Begins a restore that belongs to the session of the call, and closes the cluster for writes.
     Begin {
         /// A random number, by which the operator later recognizes this restore.
         id: u64,

@@ -61,6 +61,8 @@ pub(super) fn apply(
         Admission::Reply(outcome) => at.emit(Effect::Replied(call.id(), outcome)),
         Admission::Running => {}
         Admission::Parked => at.emit(Effect::Parked(call.id())),
+        // The replica of its client submits the call again when the cluster opens.
+        Admission::Run if at.state.holds(&call) => {}
         Admission::Run
             if at.state.keeps_order_of_batches() && at.state.sessions.is_early(&call) =>
         {

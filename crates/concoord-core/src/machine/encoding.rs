@@ -10,11 +10,13 @@ use concoord_protocol::call::CallId;
 use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::code::{Code, Migration, Repeats, UpgradeOptions};
 use concoord_protocol::quota::PerQuota;
+use concoord_protocol::unit::{Block, MethodName};
 use concoord_protocol::version::{Version, Versions};
 use concoord_protocol::worker::Salt;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::closure::Closure;
 use super::directory::{EncodedObjects, ObjectId};
 use super::hosted_steps::StepResult;
 use super::restore_state::Restores;
@@ -101,6 +103,23 @@ impl Snapshot {
         Ok(())
     }
 
+    /// Blocks a method for all objects of this backup. Returns false and changes nothing if an operator has
+    /// blocked the method for any object, or if the backup's version has no blocks.
+    ///
+    /// # Errors
+    /// If this version can't decode the state.
+    pub fn block(&mut self, method: MethodName) -> Result<bool, RestoreError> {
+        let mut captured = CapturedState::decode(&self.state, "")?;
+        let state = &mut captured.state;
+        let blocks = &state.containment.restrictions.blocks;
+        if !state.has_containment() || blocks.iter().any(|block| block.method == method) {
+            return Ok(false);
+        }
+        state.containment.block(Block { method, name: None });
+        self.state = captured.encode();
+        Ok(true)
+    }
+
     /// Returns the quotas of the state; `None` if it has none yet.
     ///
     /// # Errors
@@ -145,6 +164,7 @@ struct Version5 {
 #[derive(Default, Serialize, Deserialize)]
 struct Version6 {
     origin_ms: Option<i64>,
+    closure: Option<Closure>,
 }
 
 impl CapturedState {
@@ -170,7 +190,7 @@ impl CapturedState {
         } else {
             ((version3, version4, version5, version6), objects) = decode(encoded)?;
         }
-        let Version6 { origin_ms } = version6;
+        let Version6 { origin_ms, closure } = version6;
         let Version4 { rewound_ms, counted_reads } = version4;
         let Version5 { salt, upgrade_salt, restores, conversion, hosted_start } = version5;
         let (state, sessions, late, containment, disks, previous_code, options, erasures, age) =
@@ -186,6 +206,7 @@ impl CapturedState {
             ..state
         };
         state.containment.counted_reads = counted_reads;
+        state.restores.closure = closure;
         if let Some(upgrade) = &mut state.upgrade {
             upgrade.migration.rewound_ms = rewound_ms;
             upgrade.migration.salt = upgrade_salt;
@@ -231,7 +252,7 @@ impl CapturedState {
             if state.view.version == Version::V5 {
                 return encode(&(version3, version4, version5), objects);
             }
-            let version6 = Version6 { origin_ms: state.origin_ms };
+            let version6 = Version6 { origin_ms: state.origin_ms, closure: state.restores.closure };
             return encode(&(version3, version4, version5, version6), objects);
         }
         if state.has_store() {

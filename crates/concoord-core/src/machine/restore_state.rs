@@ -5,12 +5,13 @@ use concoord_protocol::call::{CallId, SessionId};
 use concoord_store::{Checkpoint, NamedChanges, Tables, is_staged, staged_name};
 use serde::{Deserialize, Serialize};
 
+use super::closure::Closure;
 use super::records::{Kind, Loading, Saving};
 use super::tracked::Tracked;
 use crate::error::RestoreError;
 use crate::format::upload::{LastBatch, RestoreStatus};
 
-/// Only cluster version 5 encodes this.
+/// Cluster versions from 5 on encode this.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Restores {
     /// Whether no client has written to the cluster since it was founded.
@@ -20,14 +21,17 @@ pub(crate) struct Restores {
     pub(super) last: Option<u64>,
     /// That restore has ended all sessions with a lower id than this one.
     pub(crate) first_session: SessionId,
-    /// Sessions of the uploaded state that still hold locks or have parked calls. The next entry ends
-    /// those.
+    /// Sessions that still hold locks or have parked calls, although a switch has ended them or they have
+    /// ended during a closure. The next entry of an open cluster releases those.
     pub(super) unreleased: Vec<SessionId>,
     /// What the ids of sessions add to the recovery epoch. Each restore so begins a new range of ids.
     pub(super) session_epochs: u64,
     /// What the state adds to the log time in an entry. The timers of an uploaded state are set in its
     /// own log time, whereas the times in the entries just continue.
     pub(super) clock_offset_ms: i64,
+    /// Set while the cluster is closed for writes. Versions from 6 on encode this.
+    #[serde(skip)]
+    pub(super) closure: Option<Closure>,
     /// The pieces of the incomplete batch, by their number.
     #[serde(skip)]
     pieces: Tracked<u64, Bytes>,
@@ -68,6 +72,14 @@ impl Restores {
         self.completed = None;
         self.staged = Checkpoint::default();
         self.pieces.extract(.., |_| true);
+    }
+
+    /// Records that a session has ended during a closure. Only its restore ends at once.
+    pub(super) fn release_later(&mut self, session: SessionId) {
+        self.unreleased.push(session);
+        if self.is_pending_for(session) {
+            self.drop_pending();
+        }
     }
 
     /// Adds a piece to the incomplete batch. Returns the bytes that the batch has so far.

@@ -11,7 +11,8 @@
 //! The source passes through the log, as ordinary calls of the operator (`format::upload`). So each
 //! replica that has the log can switch without the help of another one.
 //!
-//! 1. [`Part::Begin`] makes the restore *pending*. Other calls continue on the old state.
+//! 1. [`Part::Begin`] makes the restore *pending*, and closes the cluster for writes (`closure`). Reads
+//!    continue on the old state, and the operator saves a backup of it.
 //! 2. Each batch adds records of hosted classes to *staged tables*. Checkpoints write these tables beside
 //!    the tables of the old state, so a replica has only the latest records in memory.
 //! 3. The last batch has the part of the source that a replica keeps in memory anyway. At the end of its
@@ -33,7 +34,8 @@
 //! # Failures
 //!
 //! - The leader dies: the operator's client repeats its call, which takes effect once.
-//! - The operator dies: its session expires, and the state machine drops the pending restore.
+//! - The operator dies: its session expires, and the state machine drops the pending restore. It does the
+//!   same if the operator hangs. The cluster then opens again.
 //! - A part is invalid, or a disk is nearly full: the call raises, and drops the pending restore.
 //! - A replica crashes before it has stored the checkpoint of step 4: it applies the switch again.
 //! - A replica lags behind the switch: it can't check the passwords of new sessions, since the switch draws a
@@ -72,6 +74,13 @@ enum Failure {
     InProgress,
     #[error("this session has begun no restore")]
     NotBegun,
+    #[error(
+        "the cluster has given the restore up and takes writes again, because the command stood still \
+         or a method crashed: repeat the command"
+    )]
+    GivenUp,
+    #[error("an upgrade is under way: repeat the command when it has ended")]
+    Upgrading,
     #[error("a client has written to the cluster meanwhile: repeat the command with --replace")]
     HasData,
     #[error(
@@ -108,6 +117,7 @@ pub(crate) struct Switch {
 
 /// Applies a call of the operator.
 pub(super) fn apply(at: &mut Applying<'_>, call: CallId, arguments: &Arguments) {
+    at.state.extend_closure(call.session);
     let result = match Part::from_arguments(arguments) {
         None => Err(Failure::Invalid),
         Some(Part::Status) => Ok(at.state.restores.status().to_value()),
@@ -116,7 +126,7 @@ pub(super) fn apply(at: &mut Applying<'_>, call: CallId, arguments: &Arguments) 
             begin(at.state, pending).map(|()| Value::None)
         }
         Some(Part::Piece { .. }) if !at.state.restores.is_pending_for(call.session) => {
-            Err(Failure::NotBegun)
+            Err(not_pending(at.state))
         }
         Some(Part::Piece { bytes, ends_batch }) => match add_piece(at.state, bytes, ends_batch) {
             Ok(None) => Ok(Value::None),
@@ -139,8 +149,21 @@ fn begin(state: &mut State, pending: PendingRestore) -> Result<(), Failure> {
         return Err(Failure::InProgress);
     }
     check_consent(state, pending)?;
+    if state.closes_for_restores() {
+        // The end of an upgrade is a step.
+        if state.upgrade.is_some() {
+            return Err(Failure::Upgrading);
+        }
+        // A cluster from a backup may have the pieces of a restore that was running when that was saved.
+        state.restores.drop_pending();
+        state.begin_closure();
+    }
     state.restores.pending = Some(pending);
     Ok(())
+}
+
+fn not_pending(state: &State) -> Failure {
+    if state.closes_for_restores() { Failure::GivenUp } else { Failure::NotBegun }
 }
 
 const fn check_consent(state: &State, pending: PendingRestore) -> Result<(), Failure> {
@@ -202,7 +225,10 @@ impl Machine {
     /// Decodes the state and the built-in objects of the source. Changes nothing.
     fn load_source(&self, last: &LastBatch) -> Result<(State, Instances), Failure> {
         let pending = self.state.restores.pending.ok_or(Failure::NotBegun)?;
-        // A client may have written since the restore began.
+        if self.state.has_step_in_closure() {
+            return Err(Failure::GivenUp);
+        }
+        // Without a closure, a client may have written since the restore began.
         check_consent(&self.state, pending)?;
         if Snapshot::version_of(&last.state) > self.version() {
             return Err(Failure::NewerRelease);
@@ -263,6 +289,7 @@ impl State {
         // The source may have been saved during an upgrade or a restore of its own.
         self.upgrade = None;
         self.restores.drop_pending();
+        self.restores.closure = None;
         self.restores.is_unused = false;
         self.restores.last = old.restores.pending.map(|pending| pending.id);
         self.last_checkpoint = index;

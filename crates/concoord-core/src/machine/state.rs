@@ -250,6 +250,11 @@ impl State {
         self.view.version >= Version::V6
     }
 
+    /// Whether the cluster version takes no writes during a restore.
+    pub(super) fn closes_for_restores(&self) -> bool {
+        self.view.version >= Version::V6
+    }
+
     /// Records that no client has written to the cluster, if no client has ever connected. Call it when
     /// the cluster is founded, and when its version is raised: older versions can't record that.
     pub(super) fn note_if_unused(&mut self) {

@@ -64,6 +64,7 @@ impl Replica {
                 self.view_changed();
             }
         }
+        self.requests.follow_closure(self.base.machine.state().is_closed());
         Ok(())
     }
 

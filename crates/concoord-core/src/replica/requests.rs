@@ -89,6 +89,10 @@ use crate::replica::readiness::NotReady;
 /// At most this many deadlines of one turn go into a message. Clients repeat the others.
 const NEW_DEADLINES_MAX: usize = 10_000;
 
+/// While the cluster is closed for writes, a call is refused this long before its client would give up. The
+/// client then knows that the call has not run.
+const REFUSAL_NOTICE: Duration = Duration::from_secs(1);
+
 /// The open requests of the clients that are connected to this replica. This state is not
 /// replicated.
 #[derive(Default)]
@@ -133,6 +137,8 @@ pub(crate) struct Requests {
     salted_term: Option<u64>,
     /// Whether this process has applied commands of another leader, in the term of that leader.
     has_followed: bool,
+    /// Whether the cluster was closed for writes at the last applied entry.
+    is_closed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -195,6 +201,9 @@ impl Requests {
                 self.submit(connection, Command::Cancel(call))
             }
             Request::Deadline(call, left) => {
+                if self.is_closed && left <= REFUSAL_NOTICE && self.pending.take_for_refusal(call) {
+                    self.queue.push(Command::Refuse(call));
+                }
                 if self.new_deadlines.len() < NEW_DEADLINES_MAX {
                     self.set_deadline(call, left, facts.now());
                     self.new_deadlines.push((call, left));
@@ -494,6 +503,16 @@ impl Requests {
             self.gate.add(command, None);
         }
         self.reads.resubmit_all();
+    }
+
+    /// Submits the open calls and cancellations again if the cluster has just opened for writes, since it
+    /// has held them. Call it after each entry and snapshot.
+    pub(crate) fn follow_closure(&mut self, is_closed: bool) {
+        if std::mem::replace(&mut self.is_closed, is_closed) && !is_closed {
+            for command in self.pending.resubmit_calls() {
+                self.gate.add(command, None);
+            }
+        }
     }
 
     fn clear_queue(&mut self) {

@@ -1,7 +1,9 @@
 //! Restores of a running cluster. Whatever fails, the cluster ends with exactly one of the two states,
-//! and no client sees the old state after any client has seen the new one.
+//! and no client sees the old state after any client has seen the new one. Each answer from the old state is in
+//! the backup that the operator has saved, and the cluster takes writes again.
 
 use std::collections::BTreeSet;
+use std::panic::catch_unwind;
 
 use concoord::Error;
 use concoord_core::format::durable::{Content, Snapshot};
@@ -15,7 +17,7 @@ use crate::history::{Kind, Operation, check};
 use crate::sim::{SECOND, any_end, apply_faults, change, cluster, for_seeds, restart_all};
 use crate::world::clients::{ClientId, Submitted, object};
 use crate::world::disk::End;
-use crate::world::{RELEASE_2_3, World};
+use crate::world::{RELEASE_2_3, RELEASE_2_4, Time, World};
 
 /// The length of the source's list. The old list stays shorter, so each reply shows its state.
 const SOURCE_ITEMS: i64 = 400;
@@ -26,8 +28,14 @@ const FIRST_SOURCE_ITEM: i64 = 1 << 30;
 const LOCK: &str = "concoord.object.lock.Lock";
 const DELAY_QUEUE: &str = "concoord.object.delayqueue.DelayQueue";
 
-const EXPECTED: [&str; 14] = [
+/// The time after which the cluster gives up a restore whose operator makes no call.
+const IDLE_TIME_MAX: Time = 120 * SECOND;
+
+const LOST_WRITE: &str = "the backup lacks an answered write";
+
+const EXPECTED: [&str; 21] = [
     "all crashed at the switch",
+    "call refused",
     "checkpoint failed",
     "checkpoint incomplete",
     "disk lost",
@@ -35,10 +43,16 @@ const EXPECTED: [&str; 14] = [
     "ended with the old state",
     "failover",
     "operator died",
+    "operator hung",
+    "operator paused",
     "partition at the switch",
     "power lost",
     "recovered",
+    "restore undone",
+    "rival refused",
     "snapshot received",
+    "timer fired before the backup",
+    "timer held",
     "upgrade committed",
     "upload interrupted",
 ];
@@ -48,8 +62,25 @@ fn restore_leaves_exactly_one_of_two_states_under_faults() {
     for_seeds("restore_leaves_exactly_one_of_two_states_under_faults", &EXPECTED, restores);
 }
 
+/// Release 2.4 takes writes during a restore. So this shows that the simulation finds a lost write.
+#[test]
+fn cluster_that_stays_open_fails_the_check_of_the_backup() {
+    let loses_write = |seed| {
+        let run = catch_unwind(|| {
+            let mut world = World::new(seed);
+            world.release = RELEASE_2_4;
+            restores_in(world, seed);
+        });
+        run.is_err_and(|it| it.downcast_ref::<String>().is_some_and(|it| it.contains(LOST_WRITE)))
+    };
+    assert!((0..10).any(loses_write));
+}
+
 fn restores(seed: u64) -> World {
-    let mut world = World::new(seed ^ 0x8E57_0000);
+    restores_in(World::new(seed ^ 0x8E57_0000), seed)
+}
+
+fn restores_in(mut world: World, seed: u64) -> World {
     world.hosted = world.random.chance(75);
     world.sends_upgrades = world.hosted && world.random.chance(25);
     world.no_deaths_while_cut = true;
@@ -63,22 +94,36 @@ fn restores(seed: u64) -> World {
     let source = source_with_held_lock(seed, world.hosted);
     cluster(&mut world, replicas);
 
+    let delayed_get = wait_for_timer(&mut world);
+
     let mut attempts = 0;
-    loop {
+    let backup = loop {
         attempts += 1;
         let piece_bytes = *world.random.choose(&[100, 400, 5_000]);
-        let has_sent_all = upload_under_faults(&mut world, parts(&source, attempts, piece_bytes));
-        if has_sent_all || attempts == 2 || world.random.chance(50) {
-            break;
+        let backup = upload_under_faults(&mut world, parts(&source, attempts, piece_bytes));
+        if backup.is_some() || attempts == 2 || world.random.chance(50) {
+            break backup;
         }
-    }
+    };
     apply_faults(&mut world, 0..6, |world| {
         add_short_client(world);
         change(world);
     });
     let status = recover(&mut world);
     check_one_state(&mut world, status);
+    if status.last.is_some() {
+        assert_eq!(status.last, Some(attempts));
+        check_undo(&mut world, &backup.expect("the operator has sent all parts"), delayed_get);
+    }
     world
+}
+
+/// Returns a call that a timer will answer with the only item of a queue.
+fn wait_for_timer(world: &mut World) -> Submitted {
+    let (client, queue) = (world.client(), || object(DELAY_QUEUE, "q"));
+    let seconds = Value::Float(*world.random.choose(&[0.01, 0.1, 1.0, 3.0]));
+    world.call(client, queue(), "put", vec![1.into(), seconds]).unwrap();
+    world.submit(client, queue(), "get", vec![])
 }
 
 /// Returns the backup of another cluster. One of its clients holds a lock, for which another one waits.
@@ -117,18 +162,23 @@ pub(crate) fn parts(source: &Snapshot, id: u64, piece_bytes: usize) -> Vec<Part>
     parts
 }
 
-/// Returns whether the operator has sent the last part.
-fn upload_under_faults(world: &mut World, mut parts: Vec<Part>) -> bool {
-    let operator = world.client();
+/// Returns the operator's backup of the old state, if the operator has sent the last part.
+fn upload_under_faults(world: &mut World, mut parts: Vec<Part>) -> Option<Snapshot> {
+    let (operator, mut backup) = (world.client(), None);
+    add_short_client(world);
+    let time = world.random.below(SECOND / 50);
+    world.run_for(time);
     let last = parts.pop().unwrap();
     let fault_percent = (400 / parts.len() as u64).clamp(1, 50);
     let dies_at = world.random.below(8 * parts.len() as u64);
+    let stalls_at = world.random.below(6 * parts.len() as u64);
+    let rival_at = world.random.below(4 * parts.len() as u64);
     for (number, part) in (0..).zip(&parts) {
         let call = submit(world, operator, part);
         if number == dies_at {
             world.record("operator died");
             world.end_client(operator);
-            return false;
+            return None;
         }
         if world.random.chance(fault_percent) {
             add_short_client(world);
@@ -139,14 +189,66 @@ fn upload_under_faults(world: &mut World, mut parts: Vec<Part>) -> bool {
         if wait_and_heal(world, call).is_err() {
             world.record("upload interrupted");
             world.end_client(operator);
-            return false;
+            return None;
+        }
+        if number == 0 {
+            backup = Some(save_under_faults(world));
+        }
+        if number == stalls_at {
+            stall(world, operator);
+        }
+        if number == rival_at {
+            begin_rival(world);
         }
     }
     add_short_client(world);
     add_short_client(world);
     submit(world, operator, &last);
     disturb_switch(world);
-    true
+    backup
+}
+
+/// Asks replicas for a backup until one sends it.
+fn save_under_faults(world: &mut World) -> Snapshot {
+    if world.random.chance(30) {
+        change(world);
+    }
+    for _ in 0..100 {
+        let up = world.up();
+        let node = up.get(world.random.below(up.len() as u64) as usize).copied();
+        if let Some(backup) = node.and_then(|node| world.try_backup(node, SECOND)) {
+            return backup;
+        }
+        end_faults(world);
+    }
+    panic!("no replica sends a backup\n{}", world.dump());
+}
+
+/// Lets the operator stand still, perhaps until the cluster opens again. Clients write meanwhile.
+fn stall(world: &mut World, operator: ClientId) {
+    add_short_client(world);
+    if world.random.chance(75) {
+        world.record("operator paused");
+        let time = world.random.below(15 * SECOND);
+        world.pause_client(operator, time);
+        world.run_for(time / 2);
+        world.check_timeouts(time / 2 + SECOND / 2);
+        world.run_for(time / 2);
+    } else {
+        world.record("operator hung");
+        end_faults(world);
+        world.wait_for(IDLE_TIME_MAX + 90 * SECOND, World::are_clients_done);
+    }
+}
+
+/// Lets another operator begin a restore, and then die.
+fn begin_rival(world: &mut World) {
+    let rival = world.client();
+    let call = submit(world, rival, &Part::Begin { id: u64::MAX, may_replace: true });
+    if matches!(wait_and_heal(world, call), Err(Error::Raised(_))) {
+        world.record("rival refused");
+    }
+    world.end_client(rival);
 }
 
 /// Causes faults while the replicas log the last part, apply it, or store its checkpoint.
@@ -203,12 +305,16 @@ pub(crate) fn submit(world: &mut World, client: ClientId, part: &Part) -> Submit
 fn wait_and_heal(world: &mut World, call: Submitted) -> Result<Value, Error> {
     world.run_until(3 * SECOND, |world| world.result(call).is_some());
     if world.result(call).is_none() {
-        world.heal();
-        if world.durable {
-            restart_all(world);
-        }
+        end_faults(world);
     }
     world.wait_for_result(call)
+}
+
+fn end_faults(world: &mut World) {
+    world.heal();
+    if world.durable {
+        restart_all(world);
+    }
 }
 
 /// Ends all faults, and waits until no restore is pending and all replicas agree.
@@ -243,6 +349,7 @@ fn check_one_state(world: &mut World, status: RestoreStatus) {
     for (_, _, node) in world.digests() {
         assert_eq!(world.list_of(node), list, "node {node} has another list");
     }
+    assert!(!world.refused.iter().any(|item| list.contains(item)), "a refused call has run");
     if status.last.is_none() {
         world.record("ended with the old state");
         assert_eq!(switched_nodes(world), BTreeSet::new());
@@ -251,10 +358,7 @@ fn check_one_state(world: &mut World, status: RestoreStatus) {
     }
     world.record("ended with the new state");
     assert_eq!(list[..SOURCE_ITEMS as usize], source_items());
-    // The reply to an upgrade does not show its state.
-    let calls = world.history.iter().filter(|it| !matches!(it.kind, Kind::Upgrade(_))).cloned();
-    let is_old = |call: &Operation| call.returned.is_some_and(|(_, at)| at < SOURCE_ITEMS);
-    let (old, new): (Vec<_>, Vec<_>) = calls.partition(is_old);
+    let (old, new) = old_and_other_calls(world);
     check(&new, &list).unwrap();
     let first_new_reply = new.iter().filter_map(|call| Some(call.returned?.0)).min();
     for call in old {
@@ -266,6 +370,36 @@ fn check_one_state(world: &mut World, status: RestoreStatus) {
     let client = world.client();
     let acquired = world.call(client, object(LOCK, "held"), "acquire", vec![false.into()]);
     assert!(matches!(acquired, Ok(Value::Int(_))), "{acquired:?}");
+}
+
+/// Returns the calls that the old state has answered, and the other calls.
+fn old_and_other_calls(world: &World) -> (Vec<Operation>, Vec<Operation>) {
+    // The reply to an upgrade does not show its state.
+    let calls = world.history.iter().filter(|it| !matches!(it.kind, Kind::Upgrade(_))).cloned();
+    calls.partition(|call| call.returned.is_some_and(|(_, at)| at < SOURCE_ITEMS))
+}
+
+/// Restores the operator's backup elsewhere, and checks that it has all that the old state has answered.
+fn check_undo(world: &mut World, backup: &Snapshot, delayed_get: Submitted) {
+    let mut undone = World::new(0);
+    undone.hosted = world.hosted;
+    cluster(&mut undone, 1);
+    restore(&mut undone, backup);
+    let client = undone.client();
+    let length = undone.call(client, ObjectName::default(), "length", vec![]).unwrap();
+
+    let (old, _) = old_and_other_calls(world);
+    check(&old, &undone.list()).unwrap_or_else(|error| panic!("{LOST_WRITE}: {error}"));
+    let longest = old.iter().filter_map(|call| Some(call.returned?.1)).max();
+    assert!(longest <= length.to::<i64>(), "{LOST_WRITE}: a client has seen {longest:?} items");
+    let items = undone.call(client, object(DELAY_QUEUE, "q"), "qsize", vec![]);
+    if world.result(delayed_get).is_some_and(Result::is_ok) {
+        world.record("timer fired before the backup");
+        assert_eq!(items, Ok(Value::Int(0)), "{LOST_WRITE}: a timer has handed out the item");
+    } else {
+        world.record("timer held");
+    }
+    world.record("restore undone");
 }
 
 fn durable_cluster(seed: u64) -> World {
@@ -348,18 +482,66 @@ fn timers_of_the_source_keep_their_remaining_time() {
 }
 
 #[test]
-fn write_during_a_restore_into_an_unused_cluster_is_not_replaced() {
+fn used_cluster_is_replaced_only_with_consent() {
     let mut world = durable_cluster(4);
-    let mut parts = parts(&source_with_held_lock(4, true), 1, 500);
-    parts[0] = Part::Begin { id: 1, may_replace: false };
-    let last = parts.pop().unwrap();
     let [operator, client] = [world.client(), world.client()];
-    send_all(&mut world, operator, &parts);
     append(&mut world, client, 1).unwrap();
-
-    assert!(refusal(&mut world, operator, &last).contains("with --replace"));
-    assert!(refusal(&mut world, operator, &parts[0]).contains("with --replace"));
+    let begin = Part::Begin { id: 1, may_replace: false };
+    assert!(refusal(&mut world, operator, &begin).contains("with --replace"));
     assert_eq!(append(&mut world, client, 2), Ok(Value::Int(1)));
+}
+
+#[test]
+fn closure_holds_all_changes_until_the_hanging_restore_is_given_up() {
+    let mut world = durable_cluster(7);
+    let mut parts = parts(&source_with_held_lock(7, true), 1, 500);
+    let last = parts.pop().unwrap();
+    let [operator, holder, waiter, client] = [(); 4].map(|()| world.client());
+    let (door, gate) = (|| object(LOCK, "door"), || object(LOCK, "gate"));
+    world.call(holder, door(), "acquire", vec![]).unwrap();
+    world.call(operator, gate(), "acquire", vec![]).unwrap();
+    let acquire = world.submit(waiter, door(), "acquire", vec![]);
+    let abandoned = world.submit(client, gate(), "acquire", vec![]);
+    world.call(client, object(DELAY_QUEUE, "q"), "put", vec![1.into(), 5.into()]).unwrap();
+    let get = world.submit(client, object(DELAY_QUEUE, "q"), "get", vec![]);
+    world.run_for(SECOND);
+
+    send_all(&mut world, operator, &parts);
+    let write = world.submit(client, ObjectName::default(), "append", vec![Value::Int(1)]);
+    world.abandon(abandoned);
+    world.end_client(holder);
+    world.crash(world.leader(), End::Killed);
+    // Each call of the operator extends the closure.
+    for _ in 0..2 {
+        world.run_for(IDLE_TIME_MAX * 2 / 3);
+        send_all(&mut world, operator, &[Part::Status]);
+    }
+    let reader = world.client();
+    assert_eq!(world.call(reader, ObjectName::default(), "length", vec![]), Ok(Value::Int(0)));
+    assert_eq!([acquire, get, write].map(|call| world.result(call)), [None; 3]);
+
+    world.run_for(IDLE_TIME_MAX + 2 * SECOND);
+    assert!(matches!(world.result(acquire), Some(Ok(Value::Int(_)))));
+    assert_eq!(world.result(get), Some(&Ok(Value::Int(1))));
+    assert_eq!(world.result(write), Some(&Ok(Value::Int(0))));
+    assert!(refusal(&mut world, operator, &last).contains("has given the restore up"));
+    world.call(operator, gate(), "release", vec![]).unwrap();
+    let acquired = world.call(reader, gate(), "acquire", vec![false.into()]);
+    assert!(matches!(acquired, Ok(Value::Int(_))), "{acquired:?}");
+}
+
+#[test]
+fn backup_from_a_closure_takes_writes_after_its_restore() {
+    let mut world = durable_cluster(8);
+    let operator = world.client();
+    send_all(&mut world, operator, &[Part::Begin { id: 1, may_replace: true }]);
+    let backup = world.save_backup();
+
+    let mut other = durable_cluster(9);
+    restore(&mut other, &backup);
+    let (client, start) = (other.client(), other.now);
+    assert_eq!(append(&mut other, client, 1), Ok(Value::Int(0)));
+    assert!(other.now - start < 5 * SECOND);
 }
 
 #[test]
@@ -370,7 +552,7 @@ fn second_restore_and_invalid_pieces_are_refused() {
     let invalid = Part::Piece { bytes: vec![9; 40].into(), ends_batch: true };
     send_all(&mut world, first, std::slice::from_ref(&begin));
     assert!(refusal(&mut world, second, &begin).contains("another restore is running"));
-    assert!(refusal(&mut world, second, &invalid).contains("has begun no restore"));
+    assert!(refusal(&mut world, second, &invalid).contains("has given the restore up"));
     assert!(refusal(&mut world, first, &invalid).contains("invalid"));
     send_all(&mut world, second, &[begin]);
 }

@@ -265,7 +265,7 @@ pub(crate) struct World {
     /// The connections that wait for a backup, each with the length of the list that clients had seen.
     backups: BTreeMap<ConnectionId, usize>,
     /// A copy of the last backup that any replica has sent.
-    last_backup: Option<Snapshot>,
+    last_backup: Option<(ConnectionId, Snapshot)>,
     /// Log messages, with the node that logged them.
     pub(crate) notes: Vec<(usize, tracing::Level, String)>,
     /// How long a snapshot takes on its own connection; 0: as long as any message.

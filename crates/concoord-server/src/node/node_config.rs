@@ -95,7 +95,8 @@ impl NodeConfig {
     }
 
     /// Starts a new cluster from a file of `concoord snapshot save`. A key of the key file must have
-    /// signed it. The node must join no other, and its data folder must be empty.
+    /// signed it. The node must join no other, and its data folder must be empty. If the backup has
+    /// unfinished jobs, the node pauses all queues, and logs their names.
     pub fn restore(mut self, backup: impl Into<PathBuf>) -> Self {
         self.backup = Some(backup.into());
         self

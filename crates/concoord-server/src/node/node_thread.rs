@@ -16,6 +16,7 @@ use crate::node::config::ReplicaConfig;
 use crate::node::driver::{Disk, STILL_LOCKED, run_boxed, runtime};
 use crate::node::node_config::NodeConfig;
 use crate::node::node_error::NodeError;
+use crate::node::restored_jobs::{HeldJobs, Pausing};
 use crate::node::run_error::RunError;
 
 /// How long a replica that does not serve may take to say why.
@@ -56,7 +57,8 @@ impl Node {
     /// If the settings are invalid, or the address or the key file can't be used.
     pub fn start(config: NodeConfig) -> Result<Self, NodeError> {
         let failed = |error: std::io::Error| NodeError::of(&error.into());
-        let (listener, config) = config.open()?;
+        let (listener, mut config) = config.open()?;
+        let held_jobs = HeldJobs::hold(&mut config, Pausing::IfNeeded);
         let address = config.advertise.to_string();
         let listening = listener.local_addr().map_err(failed)?;
         let bootstrap = Bootstrap::local(listening, config.local_clients.connector());
@@ -78,7 +80,38 @@ impl Node {
             }
             phase_tx.send_replace(Phase::Ended(result));
         });
-        Ok(Self { address, bootstrap, phase, stop, thread: Some(thread.map_err(failed)?) })
+        let node = Self { address, bootstrap, phase, stop, thread: Some(thread.map_err(failed)?) };
+        if let Some(jobs) = held_jobs {
+            node.pause_when_serving(jobs).map_err(failed)?;
+        }
+        Ok(node)
+    }
+
+    /// Starts a thread that pauses the queues of a restored backup. It stops the node if that fails.
+    fn pause_when_serving(&self, jobs: HeldJobs) -> std::io::Result<()> {
+        let (own, stop) = (self.bootstrap.clone(), Arc::clone(&self.stop));
+        let mut phase = self.phase.clone();
+        let pause = move || {
+            while matches!(*phase.borrow_and_update(), Phase::Starting) {
+                block_on(CLOSE_TIMEOUT, phase.changed());
+            }
+            if !matches!(*phase.borrow(), Phase::Serving) {
+                return;
+            }
+            match jobs.pause(own) {
+                Ok(paused) if paused.is_empty() => {}
+                Ok(paused) => tracing::warn!(
+                    "these queues of jobs are paused until `concoord jobs resume QUEUE`: {paused:?}"
+                ),
+                Err(error) => {
+                    tracing::error!(
+                        "the queues of jobs can't be paused, so the node stops: {error}"
+                    );
+                    stop.notify_one();
+                }
+            }
+        };
+        thread::Builder::new().name("concoord-jobs".into()).spawn(pause).map(drop)
     }
 
     /// Returns the `"host:port"` at which other replicas and clients reach this one.

@@ -1,7 +1,8 @@
 //! Replaces the data of a running cluster.
 //!
-//! The checks of the source, its conversion, and the backup of the present data all come before the upload.
-//! Only the replicas check the memory quota, at the end of the upload.
+//! The checks of the source and its conversion come first. The cluster then takes no writes, while the command
+//! saves a backup of the present data and uploads the source. Only the replicas check the memory quota, at the
+//! end of the upload.
 
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -9,9 +10,11 @@ use std::time::{Duration, Instant};
 
 use concoord_protocol::classes::ClassKind;
 use concoord_protocol::code::Code;
+use concoord_protocol::message::Request;
 use concoord_protocol::quota::Size;
 use concoord_protocol::view::View;
 use concoord_server::date::{timestamp, wall_ms};
+use concoord_server::node::restored_jobs::Pausing;
 use concoord_server::observe::escape;
 use concoord_server::storage::{BackupFile, shell_word};
 
@@ -21,9 +24,10 @@ use super::replacement::Replacement;
 use super::restore_plan::{Plan, end_of_dry_run};
 use super::uploader::Uploader;
 use crate::backup::backup_io::BackupOutput;
-use crate::backup::transfer::not_written;
+use crate::backup::transfer::{connect, not_written};
 use crate::cluster_classes;
-use crate::commands::snapshot::write_backup;
+use crate::commands::snapshot::job_options::explain_resuming;
+use crate::commands::snapshot::write_requested_backup;
 use crate::commands::{jobs, quota};
 use crate::exit::{Exit, Failure};
 use crate::member_statuses::{ask_all, first, first_ready, reason};
@@ -69,12 +73,13 @@ pub(super) fn restore(
         target_name: target.name(),
         used_target: if is_unused { None } else { Some(target.view.cluster) },
         target_code: Some(&target.code),
-        pauses_jobs: replacement.pauses_jobs,
+        pausing: replacement.jobs.pausing(),
     };
     note(plan.lines().join("\n"));
     if !is_unused {
         note(
-            "- All sessions end: clients lose their locks, and readers of events get EventsLostError.",
+            "- Writes wait during the restore, and then fail.\n\
+             - All sessions end: clients lose their locks, and readers of events get EventsLostError.",
         );
     }
     note("- The cluster keeps its members, keys, revoked tokens and quotas.");
@@ -92,13 +97,18 @@ pub(super) fn restore(
         return Ok(());
     }
     uploader.wait_for_other_restore()?;
-    if !is_unused {
-        target.save_backup(save_as)?;
+    // A named pipe waits for its reader, and the cluster must not be closed meanwhile.
+    let backup = if is_unused { None } else { Some(open_backup(save_as)?) };
+    // Data that clients have written to an unused cluster since then is in no backup, so it must not be
+    // replaced.
+    let id = uploader.begin(!is_unused)?;
+    if let Some((output, file)) = backup {
+        target.save_backup(output, &file, &uploader)?;
     }
-    // Data that clients write to an unused cluster from now on is in no backup, so it must not be replaced.
-    let uploader = uploader.replace(&prepared, !is_unused)?;
+    let uploader = uploader.replace(id, &prepared)?;
     say(format!("The restore is complete: the cluster now has the data of {}.", source.name));
     report_objects(&uploader);
+    explain_resuming(prepared.paused_queues(), cluster.boot_as_given());
     Ok(())
 }
 
@@ -160,7 +170,7 @@ impl Target<'_> {
         let code = backup.snapshot.summary().map_err(Failure::failed)?.code;
         let rule = self.code.fingerprint.package_rule();
         let needs_changes = backup.tables.is_none()
-            || replacement.pauses_jobs && code.has(jobs::CLASS)
+            || replacement.jobs.pausing() != Pausing::Never && code.has(jobs::CLASS)
             || !code.is_empty() && code.fingerprint.package_rule() != rule;
         if !needs_changes {
             let trial = Trial::of(&code, self.boot, &self.view)?;
@@ -204,25 +214,47 @@ impl Target<'_> {
         Err(Failure::new(Exit::Refused, text))
     }
 
-    fn save_backup(&self, save_as: Option<&Path>) -> Result<(), Failure> {
-        let file = save_as.map_or_else(unused_backup_name, PathBuf::from);
-        let saved = BackupOutput::open(&file)
-            .map_err(|error| not_written(&file, &error))
-            .and_then(|output| write_backup(output, &file, self.options, SILENCE_MAX));
-        if let Err(Failure { exit, message }) = saved {
-            let text = format!(
-                "nothing has changed, because the present data must be saved first: {message}\n--save-as \
-                 names another file. If the cluster can't save its data, stop it, and start a new one \
-                 with `concoord snapshot restore`"
-            );
-            return Err(Failure::new(exit, text));
-        }
+    /// Saves the present data. The cluster must be closed for writes.
+    fn save_backup(
+        &self,
+        output: BackupOutput,
+        file: &Path,
+        uploader: &Uploader<'_>,
+    ) -> Result<(), Failure> {
+        let connection = connect(self.options, SILENCE_MAX).map_err(unsaved)?;
+        let (request, on_progress) = (&Request::Backup, &mut uploader.progress_reporter());
+        write_requested_backup(
+            output,
+            file,
+            self.options,
+            connection,
+            request,
+            SILENCE_MAX,
+            on_progress,
+        )
+        .map_err(unsaved)?;
         note(format!(
             "Saved the cluster's present data in {}. To undo the restore later, restore that file.",
-            shell_word(&file)
+            shell_word(file)
         ));
         Ok(())
     }
+}
+
+/// Opens the file for the backup of the present data, and also returns its name.
+fn open_backup(save_as: Option<&Path>) -> Result<(BackupOutput, PathBuf), Failure> {
+    let file = save_as.map_or_else(unused_backup_name, PathBuf::from);
+    let output = BackupOutput::open(&file).map_err(|error| unsaved(not_written(&file, &error)))?;
+    Ok((output, file))
+}
+
+fn unsaved(Failure { exit, message }: Failure) -> Failure {
+    let text = format!(
+        "nothing has changed, because the present data must be saved first: {message}\n--save-as names \
+         another file. If the cluster can't save its data, stop it, and start a new one with `concoord \
+         snapshot restore`"
+    );
+    Failure::new(exit, text)
 }
 
 /// Returns a name such as `before-restore-20270131T140500Z.snap`, which no file in the current folder has.

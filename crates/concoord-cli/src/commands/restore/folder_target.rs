@@ -17,6 +17,7 @@ use super::restore_plan::{Plan, end_of_dry_run};
 use crate::backup::folder_source::{FolderCopy, require_closed};
 use crate::backup::source::Source;
 use crate::commands::replica::{self, FolderTask};
+use crate::commands::snapshot::job_options::explain_resuming;
 use crate::commands::snapshot::restore_options::RestoreOptions;
 use crate::exit::{Exit, Failure};
 use crate::output::{note, say};
@@ -50,9 +51,10 @@ pub(super) fn restore(replacement: &Replacement<'_>, folder: &Path) -> Result<()
 
     // The replica can't continue damaged files, so it moves them aside.
     let backup = Backup { replace: is_damaged, ..replacement.backup_of(source.backup) };
+    let options = RestoreOptions::for_folder(replacement.jobs);
     let task = FolderTask::Restore {
         backup: Box::new(backup),
-        options: RestoreOptions::for_folder(replacement.pauses_jobs),
+        options: options.clone(),
         rule: PackageRule::Patch,
     };
     let restored =
@@ -72,6 +74,9 @@ pub(super) fn restore(replacement: &Replacement<'_>, folder: &Path) -> Result<()
     restored?;
     KeptCopies::before_restores(folder).delete_oldest();
     say(format!("{} now has the data of {}.", folder.display(), source.name));
+    // `-b` would read a relative path such as `old/data` as an address.
+    let place = std::path::absolute(folder).unwrap_or_else(|_| folder.into());
+    explain_resuming(&options.paused_queues(), &place.to_string_lossy());
     Ok(())
 }
 
@@ -122,7 +127,7 @@ impl Target {
             target_name: format!("the folder {}", folder.display()),
             used_target: stored.as_ref().map(|stored| stored.view.cluster),
             target_code: stored.as_ref().map(|stored| &*stored.code),
-            pauses_jobs: replacement.pauses_jobs,
+            pausing: replacement.jobs.pausing(),
         };
         note(plan.lines().join("\n"));
         Ok(())

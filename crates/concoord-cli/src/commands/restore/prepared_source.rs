@@ -18,8 +18,8 @@ use crate::options::cluster::KeyOption;
 pub(super) enum PreparedSource {
     /// The source as it is.
     Unchanged { snapshot: Snapshot, _store: ScratchStore },
-    /// A temporary folder into which the source was restored.
-    Converted(Box<FolderCopy>),
+    /// A temporary folder into which the source was restored, and the queues that were paused there.
+    Converted { copy: Box<FolderCopy>, paused: Vec<String> },
 }
 
 impl PreparedSource {
@@ -33,7 +33,7 @@ impl PreparedSource {
     }
 
     /// Restores a backup into a temporary folder. That converts the objects to the Python and the packages
-    /// of this host if need be, gives the code this `rule`, and pauses the jobs if the user wants that.
+    /// of this host if need be, gives the code this `rule`, and pauses the queues of jobs if it must.
     pub(super) fn converted(
         backup: BackupFile,
         rule: PackageRule,
@@ -43,20 +43,29 @@ impl PreparedSource {
         let scratch = ScratchFolder::new()?;
         let folder = scratch.path().join("data");
         create_folder(&folder).map_err(no_room)?;
+        let options = RestoreOptions::for_folder(replacement.jobs);
         let task = FolderTask::Restore {
             backup: Box::new(replacement.backup_of(backup)),
-            options: RestoreOptions::for_folder(replacement.pauses_jobs),
+            options: options.clone(),
             rule,
         };
         let installed = replacement.installed.clone();
         replica::run_for_folder(&folder, &KeyOption::of(key_file), installed, task)?;
-        Ok(Self::Converted(Box::new(FolderCopy::at_rest(&folder, FolderOptions::default())?)))
+        let copy = Box::new(FolderCopy::at_rest(&folder, FolderOptions::default())?);
+        Ok(Self::Converted { copy, paused: options.paused_queues() })
+    }
+
+    pub(super) fn paused_queues(&self) -> &[String] {
+        match self {
+            Self::Unchanged { .. } => &[],
+            Self::Converted { paused, .. } => paused,
+        }
     }
 
     pub(super) fn snapshot(&self) -> &Snapshot {
         match self {
             Self::Unchanged { snapshot, .. } => snapshot,
-            Self::Converted(copy) => &copy.data.checkpoint,
+            Self::Converted { copy, .. } => &copy.data.checkpoint,
         }
     }
 

@@ -8,6 +8,7 @@ use concoord_server::storage::BackupFile;
 
 use crate::backup::folder_source::FolderOptions;
 use crate::backup::source::{AtOption, Source};
+use crate::commands::snapshot::job_options::JobOptions;
 use crate::exit::Failure;
 use crate::options::cluster::KeyOption;
 
@@ -21,7 +22,7 @@ pub(super) struct Replacement<'a> {
     pub(super) may_replace: bool,
     pub(super) is_dry_run: bool,
     pub(super) is_trusted: bool,
-    pub(super) pauses_jobs: bool,
+    pub(super) jobs: JobOptions,
     pub(super) is_by_position: bool,
     /// The Python of the package that has started the command.
     pub(super) installed: Option<PathBuf>,

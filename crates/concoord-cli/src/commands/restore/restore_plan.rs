@@ -4,6 +4,7 @@ use concoord_core::format::durable::SnapshotSummary;
 use concoord_protocol::code::Code;
 use concoord_protocol::view::ClusterId;
 use concoord_server::date::wall_ms;
+use concoord_server::node::restored_jobs::Pausing;
 use concoord_server::observe::escape;
 
 use crate::commands::jobs;
@@ -23,7 +24,7 @@ pub(super) struct Plan<'a> {
     /// The id of the target; `None` if no client has written to the target.
     pub(super) used_target: Option<ClusterId>,
     pub(super) target_code: Option<&'a Code>,
-    pub(super) pauses_jobs: bool,
+    pub(super) pausing: Pausing,
 }
 
 impl Plan<'_> {
@@ -53,13 +54,17 @@ impl Plan<'_> {
             lines.extend(self.code_changes(code));
         }
         if source.code.has(jobs::CLASS) {
-            lines.push(if self.pauses_jobs {
-                "- All queues of jobs will be paused. `concoord jobs resume QUEUE` resumes a queue.".into()
-            } else {
-                "- If the source has unfinished jobs, workers will run them, even if they have done so \
-                 before. --pause-jobs prevents that."
-                    .into()
-            });
+            lines.push(String::from(match self.pausing {
+                Pausing::Always => "- All queues of jobs will be paused.",
+                Pausing::IfNeeded => {
+                    "- If the source has unfinished or scheduled jobs, all queues will be paused. \
+                     --no-pause-jobs prevents that."
+                }
+                Pausing::Never => {
+                    "- If the source has unfinished jobs, workers will run them, even if they have done so \
+                     before. --pause-jobs prevents that."
+                }
+            }));
         }
         lines
     }

@@ -24,10 +24,11 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 /// The pause between two requests for the status of a pending restore.
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 
-/// Without a terminal, the progress is one line in each such interval.
+/// How often the cluster hears of the progress of the backup. Without a terminal, the progress of the upload is
+/// also one line in each such interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A session with the cluster whose data is replaced.
+/// A session with the cluster whose data is replaced. Dropping it ends its restore, and opens the cluster.
 pub(super) struct Uploader<'a> {
     boot: &'a str,
     pub(super) client: Client,
@@ -65,16 +66,30 @@ impl<'a> Uploader<'a> {
         Ok(())
     }
 
-    /// Replaces the state of the cluster. Returns a session with the new state.
-    pub(super) fn replace(
-        self,
-        source: &PreparedSource,
-        may_replace: bool,
-    ) -> Result<Self, Failure> {
+    /// Begins a restore, which closes the cluster for writes. Returns the id of the restore.
+    pub(super) fn begin(&self, may_replace: bool) -> Result<u64, Failure> {
         let id = getrandom::u64().map_err(Failure::failed)?;
+        self.send(&Part::Begin { id, may_replace }).map_err(unchanged)?;
+        Ok(id)
+    }
+
+    /// Returns a function to call whenever the work before the upload makes progress. The cluster gives up a
+    /// restore that stands still.
+    pub(super) fn progress_reporter(&self) -> impl FnMut() {
+        let mut reported_at = Instant::now();
+        move || {
+            if reported_at.elapsed() >= PROGRESS_INTERVAL {
+                // If the restore has ended, the first piece fails.
+                drop(self.send(&Part::Status));
+                reported_at = Instant::now();
+            }
+        }
+    }
+
+    /// Completes the restore with that id. Returns a session with the new state.
+    pub(super) fn replace(self, id: u64, source: &PreparedSource) -> Result<Self, Failure> {
         let mut secret = [0; 32];
         getrandom::fill(&mut secret).map_err(Failure::failed)?;
-        self.send(&Part::Begin { id, may_replace }).map_err(unchanged)?;
 
         let mut progress = Progress::start(source.bytes());
         let state = source.snapshot().state.clone();
@@ -152,7 +167,7 @@ struct Progress {
 impl Progress {
     fn start(total_bytes: u64) -> Self {
         note(format!(
-            "Uploading {}. The cluster serves its old data until the upload is complete.",
+            "Uploading {}. Until that is complete, the cluster answers only reads, from its old data.",
             Size(total_bytes)
         ));
         Self { bar: progress(total_bytes), total_bytes, shown_at: Instant::now() }

@@ -1,18 +1,18 @@
 //! What `concoord snapshot restore` does besides starting a replica.
 
 use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
 
 use concoord::Bootstrap;
-use concoord_core::format::durable::SnapshotSummary;
 use concoord_server::node::config::ReplicaConfig;
-use tokio::sync::watch;
+use concoord_server::node::restored_jobs::HeldJobs;
 
-use crate::commands::jobs;
+use super::job_options::{JobOptions, explain_resuming};
 use crate::exit::Failure;
 use crate::output::note;
 use crate::text::time::utc;
 
-#[derive(Clone, Copy, Debug, Default, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct RestoreOptions {
     /// Move what the data folder holds to replaced-N inside it
     #[arg(long)]
@@ -20,19 +20,21 @@ pub(crate) struct RestoreOptions {
     /// End as soon as the data folder holds the new cluster
     #[arg(long)]
     pub(crate) no_serve: bool,
-    /// Pause all queues of jobs before any worker can connect
-    #[arg(long)]
-    pause_jobs: bool,
+    #[command(flatten)]
+    pub(crate) jobs: JobOptions,
+    /// The queues that the last step has paused. Clones share them.
+    #[arg(skip)]
+    paused: Arc<OnceLock<Vec<String>>>,
 }
 
 impl RestoreOptions {
     /// Returns the options of `concoord restore`.
-    pub(crate) const fn for_folder(pause_jobs: bool) -> Self {
-        Self { replace: false, no_serve: true, pause_jobs }
+    pub(crate) fn for_folder(jobs: JobOptions) -> Self {
+        Self { no_serve: true, jobs, ..Self::default() }
     }
 
     /// Fails if an option needs a data folder, and the replica has none.
-    pub(crate) fn check(self, config: &ReplicaConfig) -> Result<(), Failure> {
+    pub(crate) fn check(&self, config: &ReplicaConfig) -> Result<(), Failure> {
         if (self.replace || self.no_serve) && config.data_dir.is_none() {
             let text = "--replace and --no-serve need a data folder: use --data-dir or -w";
             return Err(Failure::usage(text));
@@ -42,18 +44,16 @@ impl RestoreOptions {
 
     /// Returns what to run once the replica serves, if it restores a backup.
     pub(crate) fn last_step(
-        self,
+        &self,
         config: &mut ReplicaConfig,
         address: SocketAddr,
     ) -> Option<LastStep> {
-        let SnapshotSummary { code, time_ms, .. } =
-            config.restore.as_ref()?.snapshot.summary().ok()?;
-        let (has_jobs, own) =
-            (code.has(jobs::CLASS), Bootstrap::local(address, config.local_clients.connector()));
-        let is_public = watch::Sender::new(!self.pause_jobs);
-        config.is_public = Some(is_public.subscribe());
-        // `concoord restore`, which restores folders, tells the consequences before it begins.
+        let time_ms = config.restore.as_ref()?.snapshot.summary().ok()?.time_ms;
+        let own = Bootstrap::local(address, config.local_clients.connector());
+        let held_jobs = HeldJobs::hold(config, self.jobs.pausing());
+        // `concoord restore`, which restores folders, tells the consequences itself.
         let explains = !config.stays_alone;
+        let (place, paused) = (config.advertise.to_string(), Arc::clone(&self.paused));
         Some(Box::new(move || {
             if explains {
                 note(format!(
@@ -64,31 +64,29 @@ impl RestoreOptions {
                     utc(time_ms)
                 ));
             }
-            if has_jobs && self.pause_jobs {
-                let names = jobs::pause_all(own).map_err(|Failure { exit, message }| {
-                    Failure::new(
-                        exit,
-                        format!(
-                            "the queues are not paused, so repeat this with --replace: {message}"
-                        ),
-                    )
-                })?;
-                note(if explains {
-                    format!(
-                        "- Jobs that have finished since then run again after `concoord jobs resume`. Paused: {names:?}"
-                    )
-                } else {
-                    format!("These queues of jobs are paused in the restored data: {names:?}")
-                });
-            } else if has_jobs && explains {
-                note(
-                    "- Jobs that have finished since then run again. --pause-jobs would hold them.",
-                );
+            let Some(held_jobs) = held_jobs else { return Ok(()) };
+            let names = held_jobs.pause(own).map_err(not_paused)?;
+            if explains {
+                explain_resuming(&names, &place);
             }
-            is_public.send_replace(true);
+            paused.get_or_init(|| names);
             Ok(())
         }))
     }
+
+    /// Returns the queues that the last step has paused.
+    pub(crate) fn paused_queues(&self) -> Vec<String> {
+        self.paused.get().cloned().unwrap_or_default()
+    }
+}
+
+fn not_paused(error: concoord::Error) -> Failure {
+    let Failure { exit, message } = error.into();
+    let text = format!(
+        "the queues of jobs can't be paused: {message}\nRepeat the command with --replace. With \
+         --no-pause-jobs, it pauses no queue"
+    );
+    Failure::new(exit, text)
 }
 
 /// It blocks. If it fails, the replica must stop.

@@ -208,7 +208,15 @@ impl Voters {
         let source = sources.iter().max_by_key(|it| it.applied).expect("most voters await");
         let address = with_address(&cluster.bootstrap(), &source.replica.address);
         let connection = ReplicaConnection::open(&address, SILENCE_MAX)?;
-        write_requested_backup(output, &file, cluster, connection, &request, SILENCE_MAX)?;
+        write_requested_backup(
+            output,
+            &file,
+            cluster,
+            connection,
+            &request,
+            SILENCE_MAX,
+            &mut || {},
+        )?;
         report.backup(&file);
         Ok(())
     }

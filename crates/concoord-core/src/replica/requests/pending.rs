@@ -73,11 +73,19 @@ pub(super) struct PendingRequest {
     forwarded_at: Option<Duration>,
     /// Time after which it is forwarded again.
     retry_delay: Duration,
+    /// Whether this replica has asked the cluster to refuse the call.
+    is_refusing: bool,
 }
 
 impl PendingRequest {
     const fn new(connection: ConnectionId, command: Arc<Command>) -> Self {
-        Self { connection, command, forwarded_at: None, retry_delay: RETRY_DELAY }
+        Self {
+            connection,
+            command,
+            forwarded_at: None,
+            retry_delay: RETRY_DELAY,
+            is_refusing: false,
+        }
     }
 
     /// Returns the bytes of the arguments.
@@ -89,6 +97,13 @@ impl PendingRequest {
     /// count: the answer to a cancellation may never come.
     fn sent_size(&self) -> usize {
         if let Some(call) = self.command.call() { call.size() } else { 0 }
+    }
+
+    /// Treats the request as a new one, and returns its command.
+    fn resubmit(&mut self) -> Arc<Command> {
+        self.forwarded_at = None;
+        self.retry_delay = RETRY_DELAY;
+        Arc::clone(&self.command)
     }
 
     /// Whether the request must be forwarded again now.
@@ -219,14 +234,24 @@ impl PendingRequests {
         commands
     }
 
+    /// Returns whether that call is open, and its refusal was not requested before.
+    pub(super) fn take_for_refusal(&mut self, call: CallId) -> bool {
+        let request = self.requests.get_mut(&RequestKey::Call(call));
+        request.is_some_and(|request| !std::mem::replace(&mut request.is_refusing, true))
+    }
+
+    /// Returns the commands of all calls and cancellations, for the same leader.
+    pub(super) fn resubmit_calls(&mut self) -> impl Iterator<Item = Arc<Command>> {
+        self.sent_bytes = 0;
+        let is_call = |key: &RequestKey| matches!(key, RequestKey::Call(_) | RequestKey::Cancel(_));
+        let calls = self.requests.iter_mut().filter(move |(key, _)| is_call(key));
+        calls.map(|(_, request)| request.resubmit())
+    }
+
     /// Returns the commands of all requests, for a new leader.
     pub(super) fn resubmit(&mut self) -> impl Iterator<Item = Arc<Command>> {
         self.sent_bytes = 0;
-        self.requests.values_mut().map(|request| {
-            request.forwarded_at = None;
-            request.retry_delay = RETRY_DELAY;
-            Arc::clone(&request.command)
-        })
+        self.requests.values_mut().map(PendingRequest::resubmit)
     }
 }
 

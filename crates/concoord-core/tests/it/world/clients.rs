@@ -224,7 +224,7 @@ impl World {
     }
 
     /// Pauses the process of the client for this time from now; 0 ends a pause.
-    pub(super) fn pause_client(&mut self, client: ClientId, time: Time) {
+    pub(crate) fn pause_client(&mut self, client: ClientId, time: Time) {
         self.clients[client.0].paused_until = self.now + time;
         self.schedule(self.now + time, SimEvent::ToClient(client, ClientEvent::Resumed));
     }
