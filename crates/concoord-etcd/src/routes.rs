@@ -54,6 +54,7 @@ const JSON_PATHS: &[(&str, &str)] = &[
     ("auth/enable", "Auth/AuthEnable"),
     ("auth/disable", "Auth/AuthDisable"),
     ("auth/user/add", "Auth/UserAdd"),
+    ("auth/user/changepw", "Auth/UserChangePassword"),
     ("auth/user/delete", "Auth/UserDelete"),
     ("auth/user/grant", "Auth/UserGrantRole"),
     ("auth/role/add", "Auth/RoleAdd"),
@@ -244,11 +245,13 @@ impl Router {
                     if method == "AuthEnable" { RootChange::Enable } else { RootChange::Disable };
                 exchange.unary(async |store, _: Empty| change(store, &[], switch).await).await
             }
-            "UserAdd" | "UserDelete" => {
+            "UserAdd" | "UserChangePassword" | "UserDelete" => {
                 let user = async |store: &Store, UserRequest { name, password }| {
-                    let is_new = method == "UserAdd";
-                    let what =
-                        if is_new { RootChange::AddUser(password) } else { RootChange::DeleteUser };
+                    let what = match method {
+                        "UserAdd" => RootChange::AddUser(password),
+                        "UserChangePassword" => RootChange::ChangePassword(password),
+                        _ => RootChange::DeleteUser,
+                    };
                     change(store, &[&name], what).await
                 };
                 exchange.unary(user).await

@@ -19,6 +19,8 @@ pub(crate) const USE_TOKENS: Problem = Problem::Unimplemented(
 pub(crate) enum RootChange {
     /// With its password.
     AddUser(String),
+    /// With the new password.
+    ChangePassword(String),
     DeleteUser,
     AddRole,
     DeleteRole,
@@ -82,9 +84,17 @@ pub(crate) async fn change_root(
         is_right.then_some(()).ok_or(Problem::Precondition(text))
     };
     let (setting, value) = match change {
-        RootChange::AddUser(password) if password.is_empty() => return Err(Problem::WrongPassword),
+        RootChange::AddUser(password) | RootChange::ChangePassword(password)
+            if password.is_empty() =>
+        {
+            return Err(Problem::WrongPassword);
+        }
         RootChange::AddUser(password) => {
             expect(USER_SETTING, false, "user name already exists")?;
+            (USER_SETTING, Some(root_password::setting(password).await?))
+        }
+        RootChange::ChangePassword(password) => {
+            expect(USER_SETTING, true, "user name not found")?;
             (USER_SETTING, Some(root_password::setting(password).await?))
         }
         RootChange::AddRole => {

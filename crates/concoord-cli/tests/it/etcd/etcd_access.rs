@@ -135,6 +135,20 @@ async fn password_of_root_closes_anonymous_access() {
     let mut root = etcd.clone();
     assert!(root.connection.authenticate("root", "guess").await.is_err());
     root.connection.authenticate("root", "secret").await.unwrap();
+
+    let change = async |etcd: &Etcd, password: &str| {
+        let request = UserRequest { name: "root".into(), password: password.into() };
+        etcd.call::<HeaderResponse>("Auth/UserChangePassword", request).await
+    };
+    let app = with_token(&etcd, "app", &["--write-keys", ""]).await;
+    assert_eq!(change(&app, "taken").await.unwrap_err(), DENIED);
+    assert_eq!(change(&etcd, "taken").await.unwrap_err(), NO_IDENTITY);
+    assert!(change(&root, "").await.is_err());
+    change(&root, "new secret").await.unwrap();
+    assert_eq!(etcd.range("a", "").await.unwrap_err(), NO_IDENTITY);
+    assert_eq!(root.range("a", "").await.unwrap_err(), "etcdserver: invalid auth token");
+    assert!(root.connection.authenticate("root", "secret").await.is_err());
+    root.connection.authenticate("root", "new secret").await.unwrap();
     root.call::<HeaderResponse>("Auth/AuthDisable", Empty {}).await.unwrap();
     etcd.put("a", "").await;
 }
