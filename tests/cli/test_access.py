@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 FIRST, SECOND = tutorial.REPLICAS
 SUDO_FIRST, SUDO_JOIN = tutorial.NAME_SERVERS
+SOCKETS = "/tmp/concoord-$(id -u ann)"
 CODE = tutorial.COUNT + tutorial.RESET
 DOCTEST = "cat >/var/tmp/code.txt; {sudo} /opt/concoord/bin/python -m doctest /var/tmp/code.txt"
 
@@ -56,15 +57,7 @@ def test_second_user_needs_a_token(machine: Machine, sudo: str) -> None:
         assert "Permission denied" in machine.run("bob", f"cat /home/ann/{file}", code=1)
     for command in ("call increment", "status", "snapshot save stolen"):
         assert "concoord key client" in machine.run("bob", f"concoord {command}", code=8)
-    # This client does not check who owns the socket. Two zero bytes stand for no token.
-    raw = r"""if True:
-        import socket
-        replica = socket.socket(socket.AF_UNIX)
-        replica.connect("\0concoord/127.0.0.1:14000")
-        replica.send(bytes(2))
-        print(replica.recv(1000))"""
-    if not IS_PORTABLE:  # otherwise bob can't reach the socket
-        assert "the replica belongs to user ann" in machine.run("bob", "python", stdin=raw)
+    assert "Permission denied" in machine.run("bob", f"ls {SOCKETS}", code=2)
     machine.run("bob", "concoord key show")
     assert "concoord key client" in machine.run("bob", "concoord call increment", code=8)
 
@@ -74,19 +67,50 @@ def test_second_user_needs_a_token(machine: Machine, sudo: str) -> None:
     assert machine.run("root", by_root) == "1\n"
 
 
-def test_user_who_takes_the_name_of_the_socket_gets_no_data(machine: Machine) -> None:
-    thief = r"""if True:
-        import socket
-        listener = socket.create_server("\0concoord/127.0.0.1:14000", family=socket.AF_UNIX)
-        with open("stolen", "wb", buffering=0) as stolen:
-            print("listening", flush=True)
-            while True:
-                stolen.write(listener.accept()[0].recv(1000))"""
-    machine.start("bob", f"python -c '{thief}'", ready="listening")
+def test_folder_of_another_user_is_not_used_for_sockets(machine: Machine) -> None:
+    machine.run("bob", f"mkdir -m 777 {SOCKETS}")
     machine.start("ann", FIRST)
     machine.run("ann", "concoord call increment; sudo concoord call increment")
     machine.run("root", "concoord call increment", code=8)
-    assert machine.run("bob", "cat stolen") == ""
+    assert machine.run("bob", f"ls {SOCKETS}") == ""
+
+
+@pytest.mark.parametrize("sudo", ["", "sudo"])
+def test_socket_belongs_to_the_caller_and_is_replaced_after_a_kill(
+    machine: Machine, sudo: str
+) -> None:
+    for _ in range(2):
+        # No client has this key file by default, so only the socket lets them in.
+        replica = machine.spawn("ann", f"{sudo} sh -c 'echo $$; exec {FIRST} --key own.keys'")
+        pid = replica.stdout.readline().strip()
+        assert "connected." in replica.stdout.readline()
+        machine.run("ann", "concoord call increment; sudo concoord call increment")
+        machine.run("root", f"kill -9 {pid}")
+        replica.wait()
+        owners = machine.run("ann", f"stat -c '%U %F' {SOCKETS} {SOCKETS}/*-127.0.0.1:14000")
+        assert owners == "ann directory\nann socket\n"
+
+
+def test_container_that_shares_only_the_network_needs_a_token(machine: Machine) -> None:
+    machine.start("root", FIRST)
+    machine.run("ann", "sudo concoord call increment")
+    token = machine.run("root", "concoord key client web --call '*'")
+    own_folders = "for folder in /tmp /run /root; do mount -t tmpfs own $folder; done; cd /root"
+    container = f"unshare --mount sh -ec '{own_folders}; {{}}'"
+    assert "requires a key" in machine.run("root", container.format("concoord export"), code=8)
+    call = "umask 077; cat >token; concoord call getvalue --key token"
+    assert machine.run("root", container.format(call), stdin=token) == "1\n"
+
+
+@pytest.mark.skipif(IS_PORTABLE, reason="only Linux tells networks apart")
+def test_networks_with_the_same_address_have_their_own_sockets(machine: Machine) -> None:
+    machine.run("root", NETWORK)
+    for host in "host1", "host2":
+        machine.start("ann", f"{FIRST} --key own.keys", host=host)
+    machine.run("ann", "concoord call increment", host="host1")
+    assert machine.run("ann", "concoord call getvalue", host="host1") == "1\n"
+    assert machine.run("ann", "concoord call getvalue", host="host2") == "0\n"
+    assert "no replica" in machine.run("ann", "! concoord status", host="host3")
 
 
 NETWORK = """

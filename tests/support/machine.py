@@ -14,10 +14,10 @@ PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 # The Python of the tests may be in root's home folder, so the users get that of the system.
 SETUP = r"""
-for folder in /run /home /root /opt /var/tmp /usr/local/bin; do
+for folder in /run /home /root /opt /tmp /var/tmp /usr/local/bin; do
     mount -t tmpfs -o mode=755 machine $folder
 done
-chmod 1777 /var/tmp
+chmod 1777 /tmp /var/tmp
 cp -a /etc /run/etc && mount --bind /run/etc /etc
 hostname localhost
 ip link set lo up

@@ -17,16 +17,16 @@ NO_SUCH_METHOD = 4
 
 def socket_name(address: str) -> str:
     """Return the name at which clients look for the Unix socket of a replica."""
-    return f"/tmp/concoord-{os.geteuid()}/{address}" if IS_PORTABLE else f"\0concoord/{address}"
+    network = "" if IS_PORTABLE else f"{os.stat('/proc/self/ns/net').st_ino}-"
+    return f"/tmp/concoord-{os.geteuid() or os.environ.get('SUDO_UID', 0)}/{network}{address}"
 
 
 def _free_socket_name(address: str) -> str:
     """Return the name of a replica's Unix socket, after removing an old file with that name."""
     name = socket_name(address)
-    if IS_PORTABLE:
-        os.makedirs(os.path.dirname(name), mode=0o700, exist_ok=True)
-        with contextlib.suppress(FileNotFoundError):
-            os.remove(name)
+    os.makedirs(os.path.dirname(name), mode=0o700, exist_ok=True)
+    with contextlib.suppress(FileNotFoundError):
+        os.remove(name)
     return name
 
 

@@ -30,8 +30,14 @@ impl User {
     /// Returns the user who called sudo, if this process runs as root, or else its own user.
     #[must_use]
     pub fn current() -> Self {
-        let sudo_uid = env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
-        Self::of_process(geteuid().as_raw(), sudo_uid)
+        Self::of_process(geteuid().as_raw(), sudo_uid())
+    }
+
+    /// Returns the number of [`User::current`], without a lookup in the system's list of users.
+    #[must_use]
+    pub fn current_uid() -> u32 {
+        let effective_uid = geteuid().as_raw();
+        caller(effective_uid, sudo_uid()).unwrap_or(effective_uid)
     }
 
     /// Returns whether `uid` is root, this user, or the effective user of this process.
@@ -41,8 +47,7 @@ impl User {
     }
 
     fn of_process(effective_uid: u32, sudo_uid: Option<u32>) -> Self {
-        // A service that was started by `sudo -u SERVICE` has its own files.
-        let caller = sudo_uid.filter(|uid| effective_uid == 0 && *uid != 0);
+        let caller = caller(effective_uid, sudo_uid);
         let uid = caller.unwrap_or(effective_uid);
         let entry = Entry::from_uid(Uid::from_raw(uid)).ok().flatten();
         let own_home = if caller.is_none() { env::home_dir() } else { None };
@@ -57,6 +62,16 @@ impl User {
                 .unwrap_or_else(|| uid.to_string()),
         }
     }
+}
+
+fn sudo_uid() -> Option<u32> {
+    env::var("SUDO_UID").ok()?.parse().ok()
+}
+
+/// Returns the user who called sudo, if the process runs for that user.
+fn caller(effective_uid: u32, sudo_uid: Option<u32>) -> Option<u32> {
+    // A service that was started by `sudo -u SERVICE` has its own files.
+    sudo_uid.filter(|uid| effective_uid == 0 && *uid != 0)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //!
 //! | function | on Linux | elsewhere |
 //! | --- | --- | --- |
-//! | [`listen_locally`], [`connect_locally`] | an abstract Unix socket, for all users | a Unix socket in a private folder, for one user |
+//! | [`listen_locally`], [`connect_locally`] | each network namespace has its own sockets | all processes that share `/tmp` have the same sockets |
 //! | [`SocketFile`] with a long path | `/proc` | a link in the folder for temporary files |
 //! | [`is_on_nfs`] | `statfs` | always false |
 //! | [`own_identity`], [`watch_exit`] | a pidfd | a file lock |
@@ -44,9 +44,11 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 mod destination;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;
+mod local_socket;
 mod polled_socket;
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 mod portable;
+mod private_folder;
 mod shared_page;
 mod socket_file;
 mod spool;
@@ -56,6 +58,7 @@ mod user_text;
 pub use self::destination::{Destination, folder_of};
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 use self::linux as system;
+pub use self::local_socket::{connect_locally, listen_locally};
 pub use self::polled_socket::{PolledSocket, wait_readable};
 #[cfg(not(all(target_os = "linux", not(feature = "portable"))))]
 use self::portable as system;
@@ -63,12 +66,12 @@ pub use self::shared_page::SharedPage;
 pub use self::socket_file::SocketFile;
 pub use self::spool::Spool;
 pub use self::system::{
-    Event, IS_PORTABLE, OPEN_FILES_FOLDER, abstract_address, anonymous_file, connect_locally,
-    descendants, descendants_of_thread, disable_address_randomization, is_from_terminal, is_on_nfs,
-    kill_first_without_memory, limit_free_memory, limit_unsent, listen_locally, memory_limit,
-    open_direct, overwrite_in_place, own_identity, preallocate, release_free_memory,
-    resident_bytes, set_pipe_size, set_thread_priority, set_unacknowledged_timeout,
-    signal_on_parent_death, track_descendants, watch_exit, without_address_randomization,
+    Event, IS_PORTABLE, OPEN_FILES_FOLDER, abstract_address, anonymous_file, descendants,
+    descendants_of_thread, disable_address_randomization, is_from_terminal, is_on_nfs,
+    kill_first_without_memory, limit_free_memory, limit_unsent, memory_limit, open_direct,
+    overwrite_in_place, own_identity, preallocate, release_free_memory, resident_bytes,
+    set_pipe_size, set_thread_priority, set_unacknowledged_timeout, signal_on_parent_death,
+    track_descendants, watch_exit, without_address_randomization,
 };
 pub use self::user_durations::{parse_duration, parse_seconds};
 pub use self::user_text::{

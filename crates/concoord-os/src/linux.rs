@@ -8,7 +8,7 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::os::unix::net::{SocketAddr, UnixListener};
+use std::os::unix::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -18,9 +18,6 @@ use nix::sys::socket::{getsockopt, sockopt};
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::fs::{FallocateFlags, OFlags, fallocate};
 use rustix::io::Errno;
-use rustix::net::{
-    AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, connect, listen, socket_with,
-};
 use rustix::process::{
     Pid, PidfdFlags, Signal, Uid, getpid, pidfd_open, set_child_subreaper,
     set_parent_process_death_signal, setpriority_process,
@@ -28,7 +25,7 @@ use rustix::process::{
 use socket2::SockRef;
 
 pub use self::memory::memory_limit;
-use crate::{BACKLOG, ProcessIdentity, add_descendants};
+use crate::{ProcessIdentity, add_descendants};
 
 /// Whether this build uses the portable alternatives.
 pub const IS_PORTABLE: bool = false;
@@ -67,38 +64,13 @@ impl AsRawFd for Event {
     }
 }
 
-/// Listens for processes of this host under a name. The listener does not block.
-///
-/// The name is abstract: it belongs to the network namespace, and disappears with the process. Any
-/// user may take it.
-///
-/// # Errors
-/// If another process uses the name.
-pub fn listen_locally(name: &str) -> io::Result<UnixListener> {
-    let socket = unix_socket()?;
-    bind(&socket, &socket_address(name)?)?;
-    listen(&socket, BACKLOG)?;
-    Ok(socket.into())
-}
-
-/// Connects to the listener with that name, without waiting. Returns a socket that does not block,
-/// and the user of the listener.
-///
-/// # Errors
-/// If there is no such listener, or it is busy.
-pub fn connect_locally(name: &str) -> io::Result<(OwnedFd, Uid)> {
-    let socket = unix_socket()?;
-    connect(&socket, &socket_address(name)?)?;
-    let user = user_of_peer(&socket)?;
-    Ok((socket, user))
+/// Returns the name of the local socket for an address in the network namespace of this thread.
+pub(crate) fn socket_name(address: &str) -> io::Result<String> {
+    Ok(format!("{}-{address}", fs::metadata("/proc/thread-self/ns/net")?.ino()))
 }
 
 /// Returns the user who listens at the other end of a connected socket.
 pub(crate) fn user_of_listener(socket: &OwnedFd, _file: &Path) -> io::Result<Uid> {
-    user_of_peer(socket)
-}
-
-fn user_of_peer(socket: &OwnedFd) -> io::Result<Uid> {
     // A peer in another PID namespace has the pid 0, which the type of rustix can't represent.
     Ok(Uid::from_raw(getsockopt(socket, sockopt::PeerCredentials)?.uid()))
 }
@@ -116,15 +88,6 @@ pub(crate) fn with_short_path(
 #[must_use]
 pub fn is_on_nfs(path: &Path) -> bool {
     rustix::fs::statfs(path).is_ok_and(|it| it.f_type == rustix::fs::NFS_SUPER_MAGIC)
-}
-
-fn unix_socket() -> io::Result<OwnedFd> {
-    let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-    Ok(socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?)
-}
-
-fn socket_address(name: &str) -> io::Result<SocketAddrUnix> {
-    Ok(SocketAddrUnix::new_abstract_name(format!("concoord/{name}").as_bytes())?)
 }
 
 /// Returns the identity of this process, by which others can watch it. Returns `None` if the system

@@ -1,6 +1,6 @@
 //! The functions of this crate on macOS and BSD, and on Linux with the feature `portable`.
 
-mod private_folder;
+mod lock_files;
 mod process_table;
 
 use std::fs::{File, OpenOptions};
@@ -16,7 +16,7 @@ use rustix::io::{Errno, ioctl_fionbio};
 use rustix::process::{Pid, Signal, Uid, getpgrp, getpid, getppid, getsid, kill_process};
 use rustix::termios::tcgetpgrp;
 
-pub use self::private_folder::{connect_locally, listen_locally, own_identity, watch_exit};
+pub use self::lock_files::{own_identity, watch_exit};
 pub use self::process_table::{descendants, memory_limit, resident_bytes, track_descendants};
 
 /// Whether this build uses the portable alternatives.
@@ -61,6 +61,12 @@ impl AsRawFd for Event {
     fn as_raw_fd(&self) -> RawFd {
         self.0.as_raw_fd()
     }
+}
+
+/// Returns the name of the local socket for a network address.
+#[expect(clippy::unnecessary_wraps, reason = "the function for Linux can fail")]
+pub(crate) fn socket_name(address: &str) -> io::Result<String> {
+    Ok(address.into())
 }
 
 /// Returns the user who listens at the other end of a connected socket: the owner of its file.

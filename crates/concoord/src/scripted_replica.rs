@@ -46,11 +46,11 @@ impl ScriptedReplica {
         // Clients use the Unix socket. The TCP socket only reserves the address.
         let reserved = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = reserved.local_addr().unwrap();
-        let listener = listen_on_same_host(address).unwrap();
+        let (listener, file) = listen_on_same_host(address).unwrap();
         listener.set_nonblocking(false).unwrap();
         let (streams_tx, streams_rx) = mpsc::channel();
         thread::spawn(move || {
-            let _reserved = reserved;
+            let _kept = (reserved, file);
             while let Ok((stream, _)) = listener.accept() {
                 if streams_tx.send(stream).is_err() {
                     return;

@@ -2,13 +2,13 @@
 //! and TLS.
 //!
 //! A Unix socket takes less processor time, and needs no key: the kernel tells each end the user of
-//! the other one. The socket's name contains the address of the replica. The replica of a folder also
-//! has a socket in that folder.
+//! the other one. The socket is a file in a private folder of the replica's user, or of the user who
+//! called sudo. Its name contains the address of the replica. The replica of a folder also has a
+//! socket in that folder.
 //!
-//! On Linux, any user may take that name before the replica does, to steal tokens or to grant false
-//! locks. So a client uses the socket only if the other end runs as root, as the client's user, or
-//! as the user who called sudo. Otherwise it uses TLS, where the replica must prove that it has the
-//! cluster key.
+//! A false replica could steal tokens or grant false locks. So a client uses a socket only if the
+//! other end runs as root, as the client's user, or as the user who called sudo. Otherwise, and if it
+//! finds no socket, it uses TLS, where the replica must prove that it has the cluster key.
 //!
 //! The client reads its key file for each connection. So it follows a key rotation without a
 //! restart.
@@ -28,6 +28,7 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 
 use concoord_auth::{Channel, Credentials, KEY_FILE_VARIABLE, User};
+use concoord_os::{SocketFile, connect_locally, listen_locally};
 use rustix::process::{Uid, geteuid};
 
 #[cfg(feature = "tokio")]
@@ -46,9 +47,9 @@ pub use concoord_protocol::address::is_folder_address;
 /// The listener does not block.
 ///
 /// # Errors
-/// If another process uses the name.
-pub fn listen_on_same_host(address: SocketAddr) -> io::Result<UnixListener> {
-    concoord_os::listen_locally(&address.to_string())
+/// If another process listens there, or the user has no private folder for sockets.
+pub fn listen_on_same_host(address: SocketAddr) -> io::Result<(UnixListener, SocketFile)> {
+    listen_locally(&address.to_string(), User::current_uid())
 }
 
 /// Connects to the replica at that address if it runs on this host and can be trusted. Does not
@@ -92,7 +93,12 @@ pub fn open_unix_socket(address: SocketAddr) -> io::Result<(TcpStream, Uid)> {
         // another host since the replica started here.
         UdpSocket::bind((address.ip(), 0))?;
     }
-    let (socket, replica_uid) = concoord_os::connect_locally(&address.to_string())?;
+    let (address, user, own) = (address.to_string(), User::current_uid(), geteuid().as_raw());
+    let (socket, replica_uid) = match connect_locally(&address, user) {
+        // A process under sudo also reaches the replicas that root has started without sudo.
+        Err(_) if user != own => connect_locally(&address, own)?,
+        connected => connected?,
+    };
     trusted(socket, replica_uid)
 }
 
@@ -160,7 +166,7 @@ mod tests {
             |address| connect_on_same_host(address, None, &Credentials::Default);
         let address = "127.9.9.9:14000".parse().unwrap();
         assert!(connect_on_same_host(address).is_err());
-        let listener = listen_on_same_host(address).unwrap();
+        let (listener, file) = listen_on_same_host(address).unwrap();
         assert!(listen_on_same_host(address).is_err(), "the name is taken");
         let (mut stream, _) = connect_on_same_host(address).unwrap();
         let (mut accepted, _) = listener.accept().unwrap();
@@ -169,7 +175,7 @@ mod tests {
         stream.read_exact(&mut welcome).unwrap();
         assert_eq!(&welcome, b"welcome");
         assert!(connect_on_same_host("127.9.9.9:14001".parse().unwrap()).is_err());
-        drop(listener);
+        drop((file, listener));
         assert!(connect_on_same_host(address).is_err());
         assert!(listen_on_same_host(address).is_ok(), "the name is free again");
     }

@@ -61,12 +61,13 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 
 /// The sockets at which a replica accepts connections.
 pub(crate) struct Listener {
+    /// For clients of this host. They use TCP if there is none. It is dropped before `tcp`, so that
+    /// the next replica at this address finds the name free.
+    same_host: Option<FileListener>,
     /// `None` if the replica serves only this host.
     tcp: Option<TcpListener>,
-    /// For clients of this host. They use TCP if there is none.
-    same_host: Option<UnixListener>,
     /// For clients that name the data folder, also from other containers.
-    in_folder: Option<FolderListener>,
+    in_folder: Option<FileListener>,
     /// For clients of this process.
     same_process: MemoryListener,
     /// For `--metrics`.
@@ -77,22 +78,22 @@ pub(crate) struct Listener {
     address: SocketAddr,
 }
 
-/// A socket in the data folder.
-struct FolderListener {
-    socket: UnixListener,
+/// A Unix socket with its file.
+struct FileListener {
+    /// It is deleted while the socket still listens, so no other replica can have replaced it.
     _file: SocketFile,
+    socket: UnixListener,
 }
 
-impl FolderListener {
-    fn open(folder: &Path, address: SocketAddr) -> io::Result<Self> {
-        let (socket, file) = listen_in_folder(folder, address)?;
-        Ok(Self { socket: UnixListener::from_std(socket)?, _file: file })
+impl FileListener {
+    fn new((socket, file): (std::os::unix::net::UnixListener, SocketFile)) -> io::Result<Self> {
+        Ok(Self { _file: file, socket: UnixListener::from_std(socket)? })
     }
 }
 
 impl Listener {
-    /// Listens only for clients of the same host: in the data folder, and under the name of the
-    /// address. The name serves file systems without sockets, and folders that were moved.
+    /// Listens only for clients of the same host: in the data folder, and in the user's private
+    /// folder. The second serves file systems without sockets, and folders that were moved.
     pub(crate) fn without_port(
         same_process: MemoryListener,
         advertised: &Address,
@@ -100,12 +101,12 @@ impl Listener {
     ) -> io::Result<Self> {
         let address = advertised.as_ip().ok_or(io::ErrorKind::InvalidInput)?;
         let in_folder = folder.and_then(|folder| {
-            let opened = FolderListener::open(folder, address);
+            let opened = listen_in_folder(folder, address).and_then(FileListener::new);
             opened
                 .inspect_err(|error| tracing::info!("the data folder has no socket: {error}"))
                 .ok()
         });
-        let same_host = match listen_on_same_host(address).and_then(UnixListener::from_std) {
+        let same_host = match listen_on_same_host(address).and_then(FileListener::new) {
             Ok(listener) => Some(listener),
             Err(error) if in_folder.is_none() => return Err(error),
             Err(error) => {
@@ -137,7 +138,7 @@ impl Listener {
             address = local_address(advertised)
                 .unwrap_or_else(|| (Ipv4Addr::LOCALHOST, address.port()).into());
         }
-        let same_host = listen_on_same_host(address).and_then(UnixListener::from_std);
+        let same_host = listen_on_same_host(address).and_then(FileListener::new);
         if let Err(error) = &same_host {
             tracing::warn!("clients of this host use TLS, so they need a key or token: {error}");
         }
@@ -172,7 +173,7 @@ impl Listener {
         let (accepted, is_for_metrics) = tokio::select! {
             Some(accepted) = async { Some(self.tcp.as_ref()?.accept().await) } => (accepted, false),
             Some(accepted) = async { Some(self.metrics.as_ref()?.accept().await) } => (accepted, true),
-            Some(accepted) = async { Some(self.same_host.as_ref()?.accept().await) } => {
+            Some(accepted) = async { Some(self.same_host.as_ref()?.socket.accept().await) } => {
                 return self.admit_local(accepted?.0);
             }
             Some(accepted) = async { Some(self.in_folder.as_ref()?.socket.accept().await) } => {

@@ -301,10 +301,10 @@ fn server_that_is_no_replica_is_an_error() {
 fn start_other_server(greeting: &'static [u8]) -> SocketAddr {
     let reserved = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = reserved.local_addr().unwrap();
-    let listener = crate::transport::listen_on_same_host(address).unwrap();
+    let (listener, file) = crate::transport::listen_on_same_host(address).unwrap();
     listener.set_nonblocking(false).unwrap();
     thread::spawn(move || {
-        let _reserved = reserved;
+        let _kept = (reserved, file);
         // Keep the connections open. Closing them could discard the greeting.
         let mut connections = Vec::new();
         for mut connection in listener.incoming().flatten() {
