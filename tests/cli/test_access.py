@@ -91,6 +91,17 @@ def test_socket_belongs_to_the_caller_and_is_replaced_after_a_kill(
         assert owners == "ann directory\nann socket\n"
 
 
+@pytest.mark.parametrize("home", ["true", "mount --bind -o ro {0} {0}"])
+def test_token_names_the_cluster_of_a_sudo_replica_also_with_a_read_only_key(
+    machine: Machine, home: str
+) -> None:
+    machine.run("ann", "concoord key show")
+    machine.run("root", home.format("/home/ann"))
+    machine.start("ann", f"sudo {FIRST}")
+    assert "; cluster " in machine.run("ann", "concoord key client web --call '*' -o /tmp/token")
+    machine.run("ann", "concoord call increment --key /tmp/token")
+
+
 def test_container_that_shares_only_the_network_needs_a_token(machine: Machine) -> None:
     machine.start("root", FIRST)
     machine.run("ann", "sudo concoord call increment")
@@ -131,7 +142,7 @@ def test_packets_between_three_hosts_contain_no_data_and_no_secret(machine: Mach
     capture = "tcpdump -i switch -Z root --immediate-mode -U -B 65536 -w packets.pcap 2>&1"
     machine.start("root", capture, ready="listening")
     key = machine.run("ann", "concoord key show 2>/dev/null", host="host1")
-    token = machine.run("ann", "concoord key client webshop --call '*'", host="host1")
+    token = machine.run("ann", "concoord key client webshop --call '*' 2>/dev/null", host="host1")
     replica = "concoord replica -o concoord.object.map.Map -a 10.0.0."
     machine.start("ann", f"{replica}1", host="host1")
     machine.run("ann", "umask 077; cat >token", host="host3", stdin=token)

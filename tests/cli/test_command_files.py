@@ -146,7 +146,7 @@ def test_cluster_is_restored_from_a_pipe(address: str) -> None:
 def test_link_stays_and_its_file_is_replaced(address: str, command: str) -> None:
     Path("store").mkdir()
     Path("link").symlink_to("store/file")
-    words = [*command.split(), "link", *(["-b", address] if "snapshot" in command else [])]
+    words = [*command.split(), "link", *([] if "add" in command else ["-b", address])]
     key = run("key", "show", "--key", "keys").stdout
     # The file exists only the second time.
     for _ in range(2):

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 from drawer import Drawer
 from support.dev import CONCOORD, Api
+from support.tokens import key_client
 from support.waiting import until
 
 import concoord
@@ -66,7 +67,7 @@ def run(address: str, *words: str, code: int = 0) -> str:
 
 
 def token(*rights: str) -> str:
-    return subprocess.check_output([*CONCOORD, "key", "client", "web", *rights], text=True).strip()
+    return subprocess.check_output([*key_client(), "web", *rights], text=True).strip()
 
 
 def limited(address: str, folder: Path, *rights: str) -> contextlib.closing[concoord.Session]:

@@ -24,6 +24,7 @@ from support.dev import CONCOORD, Api
 from support.needs import require
 from support.paths import CLASSES
 from support.stopwatch import takes_less_than
+from support.tokens import key_client
 from support.waiting import until
 from tencounter import TenCounter
 
@@ -75,7 +76,7 @@ def shown(address: str, *words: str) -> list[dict]:
 
 
 def token(name: str, *rights: str) -> str:
-    return subprocess.check_output([*CONCOORD, "key", "client", name, *rights], text=True).strip()
+    return subprocess.check_output([*key_client(), name, *rights], text=True).strip()
 
 
 def limited(address: str, folder: Path, name: str, *rights: str) -> concoord.Session:

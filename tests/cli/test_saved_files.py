@@ -51,7 +51,10 @@ def run(*words, code=0):
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_keys_and_tokens_are_read_as_powershell_saves_them(shared, encoding):
-    for text in run("key", "show"), run("key", "client", "web", "--call", "*"):
+    for text in (
+        run("key", "show"),
+        run("key", "client", "web", "--call", "*", "-b", shared.bootstrap),
+    ):
         line = next(line for line in text.split() if line.startswith("concoord-"))
         Path("file").write_text(f"{line}\r\n", encoding)
         Path("file").chmod(0o600)
@@ -60,7 +63,7 @@ def test_keys_and_tokens_are_read_as_powershell_saves_them(shared, encoding):
 
 @pytest.mark.parametrize("form", ['"{}"', "Bearer {}", "TOKEN={}"])
 def test_text_around_a_token_is_named(shared, form):
-    run("key", "client", "web", "--call", "*", "-o", "file")
+    run("key", "client", "web", "--call", "*", "-o", "file", "-b", shared.bootstrap)
     Path("file").write_text(form.format(Path("file").read_text().split()[-1]))
     errors = run("call", "get", "-b", shared.bootstrap, "--key", "file", code=8)
     assert "must start with concoord-token-" in errors, errors

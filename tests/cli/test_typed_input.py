@@ -64,13 +64,13 @@ def test_wrong_arguments_are_named():
 
 def test_path_of_a_token_may_have_an_ampersand(address):
     Path("R&D").mkdir()
-    run("key", "client", "web", "--call", "*", "-o", "R&D/web")
+    run("key", "client", "web", "--call", "*", "-o", "R&D/web", "-b", address)
     assert run("call", "getvalue", "-b", address, "--key", "R&D/web") == "0\n"
 
 
 @pytest.mark.parametrize("size", [1025, 6 << 20])
 def test_long_name_is_refused_with_the_limit(address, size):
-    run("key", "client", "web", "--call", "*", "-o", "web")
+    run("key", "client", "web", "--call", "*", "-o", "web", "-b", address)
     with pytest.raises((ValueError, ConcoordError), match="at most 1024 bytes"):
         Counter(f"{address}?key=web", timeout=2, name="n" * size).increment()
 

@@ -17,6 +17,7 @@ import urllib.request
 
 import pytest
 from market import Cart, Clerk, Stock
+from support.tokens import key_client
 
 import concoord
 from concoord.exception import AccessDeniedError, ObjectCrashedError, PartlyRunError
@@ -55,7 +56,7 @@ def address():
 
 def token(rights):
     words = [word for right in rights.split(", ") for word in f"--{right}".split()]
-    return subprocess.check_output([*CONCOORD, "key", "client", "web", *words], text=True).strip()
+    return subprocess.check_output([*key_client(), "web", *words], text=True).strip()
 
 
 @pytest.fixture

@@ -16,6 +16,7 @@ import pytest
 from feeds import Feed, Post
 from support.dev import CONCOORD
 from support.stopwatch import Stopwatch, takes_less_than
+from support.tokens import key_client
 from support.waiting import retried
 
 import concoord
@@ -159,7 +160,7 @@ def test_cancelled_tasks_lose_no_event(address: str) -> None:
 
 def test_token_needs_to_read_the_object_until_it_is_revoked(address: str, tmp_path: Path) -> None:
     path = tmp_path / "token"
-    subprocess.run([*CONCOORD, "key", "client", "web", "--read=Feed/a", "-o", path], check=True)
+    subprocess.run([*key_client(), "web", "--read=Feed/a", "-o", path], check=True)
     with Feeds(f"{address}?key={path}", name="a") as feed:
         with pytest.raises(AccessDeniedError, match="Feed/b"):
             concoord.events(Feeds(session=feed.session, name="b"))

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 from members import Diary, Gauge, Member, Note, Remark
 from support.frames import WorkerProcess
-from support.paths import CONCOORD
+from support.tokens import key_client
 
 import concoord
 from concoord import aio
@@ -186,7 +186,7 @@ def test_asyncio_awaits_the_cascade_and_a_built_in_object_has_none(cluster, sess
 def test_only_a_token_that_may_remove_the_object_may_wait_for_its_cascade(cluster, tmp_path):
     token = tmp_path / "token"
     rights = "--admin", "Member/own", "--call", "Member/*"
-    subprocess.run([*CONCOORD, "key", "client", "web", *rights, "-o", token], check=True)
+    subprocess.run([*key_client(), "web", *rights, "-o", token], check=True)
     with concoord.Session(f"{cluster.address}?key={token}") as limited:
         assert concoord.remove(limited.get(Member, "own", name="Ada"), wait=True)
         with pytest.raises(AccessDeniedError):

@@ -7,13 +7,13 @@ import collections
 import contextlib
 import logging
 import subprocess
-import sys
 import uuid
 
 import numpy as np
 import pytest
 from corners import Basket, Defaults, Desk, Ordered, Row, Sized, Tally, Tray, Vault, Visitor
 from support.frames import Raised, WorkerProcess
+from support.tokens import key_client
 
 import concoord
 from concoord import aio
@@ -46,7 +46,7 @@ def name():
 
 
 def test_loop_with_a_token_without_attributes_uses_indexes_except_for_a_mapping(address, tmp_path):
-    command = [sys.executable, "-m", "concoord", "key", "client", "web", "--call", "*"]
+    command = [*key_client(), "web", "--call", "*"]
     path = tmp_path / "token"
     path.touch(0o600)
     path.write_bytes(subprocess.check_output(command))

@@ -11,7 +11,7 @@ import threading
 import tracemalloc
 
 import pytest
-from support.paths import CONCOORD
+from support.tokens import key_client
 from warehouse import Product, Shelf
 
 import concoord
@@ -229,7 +229,7 @@ def test_call_that_cannot_be_encoded_raises_at_once_and_has_no_result(session):
 def test_token_is_checked_for_each_call(cluster, tmp_path):
     token = tmp_path / "token"
     rights = "--call", "Shelf/own", "--read", "Shelf/seen"
-    subprocess.run([*CONCOORD, "key", "client", "web", *rights, "-o", token], check=True)
+    subprocess.run([*key_client(), "web", *rights, "-o", token], check=True)
     with concoord.Session(f"{cluster.address}?key={token}") as limited:
         with pytest.raises(AccessDeniedError), limited.batch() as batch:  # noqa: PT012
             limited.get(Shelf, "seen").put(1)

@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from ledger import Ledger
-from support.dev import CONCOORD
+from support.tokens import key_client
 from support.waiting import until
 from teller import Closed, Overdrawn
 
@@ -444,7 +444,7 @@ def test_watch_without_await_begins_before_a_later_transaction(cluster) -> None:
 
 def test_token_is_checked_for_each_call_and_removal_is_audited(cluster, session, audit) -> None:
     token, rights = audit.with_name("token"), ["--call", "Ledger/own*", "--read", "Ledger/seen"]
-    subprocess.run([*CONCOORD, "key", "client", "web", *rights, "-o", token], check=True)
+    subprocess.run([*key_client(), "web", *rights, "-o", token], check=True)
     with contextlib.closing(concoord.Session(f"{cluster.address}?key={token}")) as limited:
         own, seen, hidden = map(Place(limited).ledger, ["own", "seen", "hidden"])
         assert transact(limited, lambda: own.deposit(1), seen.get_balance) == [None, 0]

@@ -83,6 +83,7 @@ class Shell(contextlib.ExitStack):
 @pytest.fixture
 def shell(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shell]:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))  # for the option -w
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))  # no other cluster uses the key
     monkeypatch.setenv("no_proxy", "127.0.0.1")
     with Shell() as shell:
         yield shell
@@ -378,6 +379,15 @@ def test_etcdctl_and_curl_use_the_cluster_and_keys_move_in(
     assert f"{put}\n{shell.run(put)}$" in block_with(ETCD, "concoord dev")
     (entry,) = json.loads(shell.run(f"{curl} --silent"))["kvs"]
     assert base64.b64decode(entry["value"]) == b"fast"
+    create, put_with_token = commands(ETCD, "patroni.token")
+    shell.run(create)
+    assert shell.run(put_with_token) == "OK\n"
+
+    shell.run("etcdctl user add root:old; etcdctl auth enable")
+    shell.run("echo new | etcdctl --user root:old user passwd root --interactive=false")
+    assert shell.run("etcdctl --user root:new put /a 1") == "OK\n"
+    assert "authentication failed" in shell.run("! etcdctl --user root:old put /a 2")
+    assert "user name is empty" in shell.run("! etcdctl put /a 2")
 
 
 @pytest.mark.long

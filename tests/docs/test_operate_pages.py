@@ -94,6 +94,7 @@ def web(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[httpx.Clien
     web_port, *ports = free_ports(4)
     monkeypatch.setenv("CLUSTER", ",".join(f"127.0.0.1:{port}" for port in ports))
     monkeypatch.setenv("ARCHIVE", str(tmp_path / "archive"))
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))  # no other cluster uses this key file
     replica = commands(PRODUCTION, "concoord replica").replace("0.0.0.0:9400", "127.0.0.1:0")
     worker, server = commands(PRODUCTION, "uvicorn").splitlines()
     with contextlib.ExitStack() as stack:
@@ -185,7 +186,8 @@ def test_data_of_a_folder_is_shown_exported_and_erased() -> None:
 
 
 @pytest.mark.parametrize("page", ["docs/guide/compose.md", "docs/guide/kubernetes.md"])
-def test_programs_of_the_guides_to_containers_run(page: str, tmp_path: Path) -> None:
+def test_programs_of_the_guides_to_containers_run(page: str, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))  # no cluster has used this key file
     shell("concoord key show >/dev/null; concoord key client web --call '*' -o web.token")
     assert run(blocks(page, "python"), COUNTER, tmp_path / "example.py") == "1\n"
 

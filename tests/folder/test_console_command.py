@@ -37,7 +37,7 @@ def test_console_of_a_folder_serves_only_the_holder_of_its_link(project: Project
                 assert isinstance(api.ask("GET", path), dict | list), path
 
             # Even a token that the folder's replica accepts is not that of the link.
-            made = project.command("key", "client", "other", "--admin", "*")
+            made = project.command("key", "client", "other", "--admin", "*", "-b", "./data")
             assert made.returncode == 0, made.stderr
             for other in "", made.stdout.strip():
                 assert Api(url, other).ask("GET", "objects") == "401 invalid-token"
@@ -50,7 +50,7 @@ def test_console_of_a_folder_serves_only_the_holder_of_its_link(project: Project
 def test_console_of_a_cluster_has_the_rights_of_its_user(project: Project) -> None:
     with Cluster(1) as cluster:
         address = cluster.address
-        made = project.command("key", "client", "viewer", "--read=*", "-o", "token")
+        made = project.command("key", "client", "viewer", "--read=*", "-o", "token", "-b", address)
         assert made.returncode == 0, made.stderr
         with console(project, f"{address}?key=token") as (url, token):
             api = Api(url, token)

@@ -73,7 +73,7 @@ def test_calls_after_the_last_checkpoint_are_replaced_and_kept_in_a_copy(project
 @pytest.mark.usefixtures("_saved")
 def test_restore_keeps_revocations_and_tells_readers_of_events(project: Project) -> None:
     project.write("shop.py", SHOP + "    def ring(self): concoord.emit('ring')\n")
-    succeed(project, "key", "client", "web", "--call", "*", "-o", "web.token")
+    succeed(project, "key", "client", "web", "--call", "*", "-o", "web.token", "-b", "./data")
     succeed(project, "key", "revoke", "web", "-b", "./data")
     first_event = "events = concoord.events(cart); cart.ring(); print(next(events).position)"
     position = project.output(OPEN + first_event)

@@ -93,7 +93,7 @@ class Classes(Site):
         return {each["name"]: each["objects"] for each in classes if each["kind"] != "built-in"}
 
     def token(self, *rights: str) -> str:
-        return self.command("dev", "key", "client", "app", *rights).communicate()[0].strip()
+        return self.run("key", "client", "app", *rights)[0].strip()
 
     @contextlib.contextmanager
     def gateway(self, *rights: str):

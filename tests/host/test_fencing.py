@@ -13,6 +13,7 @@ import pytest
 from leases import Careless, Curious, Lease, Page
 from support.dev import CONCOORD, Api
 from support.frames import CallInfo, Fenced, WorkerProcess, read
+from support.tokens import key_client
 from test_stored_objects import continued
 
 import concoord
@@ -238,7 +239,7 @@ def test_asyncio_proxy_takes_a_token_of_any_object(session) -> None:
 @pytest.fixture
 def api(cluster):
     """A client of a gateway, with a token for the name `web`."""
-    token = subprocess.check_output([*CONCOORD, "key", "client", "web", "--call", "*"], text=True)
+    token = subprocess.check_output([*key_client(), "web", "--call", "*"], text=True)
     command = [*CONCOORD, "gateway", "-b", cluster.address, "--listen", "127.0.0.1:0"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as gateway:
         yield Api(gateway.stdout.readline().split()[-1], token.strip())

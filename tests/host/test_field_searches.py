@@ -273,7 +273,7 @@ def test_asyncio_and_the_proxies_of_earlier_releases_read_fields(cluster):
 
 def token(cluster, rights):
     words = [word for right in rights.split(", ") for word in f"--{right}".split()]
-    return cluster.output("key", "client", "web", *words).strip()
+    return cluster.ask("key", "client", "web", *words).strip()
 
 
 def test_http_searches_classes_and_reads_fields(cluster):

@@ -282,7 +282,7 @@ SEARCHES = [
 
 @pytest.fixture(scope="module")
 def get(cluster):
-    token = cluster.output("key", "client", "web", "--read", "*").strip()
+    token = cluster.ask("key", "client", "web", "--read", "*").strip()
     api = Api(f"http://{cluster.gateway()}", token)
 
     def get(kind, index, **query):
@@ -330,7 +330,7 @@ def test_http_and_the_command_finish_a_count_that_takes_several_requests():
             db.get(Book, name).set(room="den", tags=list(range(1000)))
         counted = cluster.ask("objects", "find", "Book.by_room", "--distinct", "--counts", "--json")
         assert json.loads(counted) == [["den", 101_000], ["hall", 1]]
-        token = cluster.output("key", "client", "web", "--read", "*").strip()
+        token = cluster.ask("key", "client", "web", "--read", "*").strip()
         api = Api(f"http://{cluster.gateway()}", token)
         first = api.ask("GET", "distinct/Book/by_room?counts")
         rest = api.ask("GET", f"distinct/Book/by_room?counts&after={first['next']}")

@@ -13,6 +13,7 @@ import pydantic
 import pytest
 from passwords import Credentials, Desk, Keys, Member, Pin, Ring
 from support.dev import CONCOORD, Api
+from support.tokens import key_client
 from support.waiting import until
 
 import concoord
@@ -56,7 +57,7 @@ def output(*words: object) -> str:
 
 
 def token(*rights: str) -> str:
-    return output("key", "client", "tester", *rights).strip()
+    return subprocess.check_output([*key_client(), "tester", *rights], text=True).strip()
 
 
 def reply(api: Api, method: str, path: str, body: object = None) -> str:

@@ -26,6 +26,7 @@ from support.needs import require
 from support.pages import blocks
 from support.paths import CLASSES
 from support.servers import reserved_port
+from support.tokens import key_client
 
 import concoord
 from concoord.exception import ObjectCrashedError
@@ -56,7 +57,7 @@ def gateway(address: str, *options: str, port: str = "0") -> Iterator[Api]:
 
 @functools.cache
 def token(*rights: str) -> str:
-    return run("key", "client", "web", *rights)
+    return subprocess.check_output([*key_client(), "web", *rights], text=True).strip()
 
 
 class Stream:

@@ -36,7 +36,7 @@ def api(forum):
 
 
 def token(cluster, *rights):
-    return cluster.output("key", "client", "web", *rights).strip()
+    return cluster.ask("key", "client", "web", *rights).strip()
 
 
 def ask(api, path, body=None):

@@ -67,7 +67,7 @@ class Keys:
 def served():
     with Cluster() as cluster:
         cluster.start("keyed.Key")
-        token = cluster.output("key", "client", "web", "--admin", "*").strip()
+        token = cluster.ask("key", "client", "web", "--admin", "*").strip()
         api = Api(f"http://{cluster.gateway()}", token)
         with contextlib.closing(concoord.Session(cluster.bootstrap)) as session:
             yield Keys(cluster, api, session)

@@ -15,6 +15,7 @@ import pytest
 from support.dev import CONCOORD
 from support.needs import require
 from support.paths import ROOT
+from support.tokens import key_client
 from support.waiting import until
 
 import concoord
@@ -266,7 +267,7 @@ def test_queue_is_paused_and_resumed_and_lists_its_workers(cluster, run):
 @pytest.mark.long
 def test_gateway_has_the_metrics_of_the_queues_that_a_token_may_read(cluster):
     require("promtool")
-    command = [*CONCOORD, "key", "client", "prometheus", "--read", "Jobs/measured*"]
+    command = [*key_client(), "prometheus", "--read", "Jobs/measured*"]
     headers = {"Authorization": f"Bearer {subprocess.check_output(command, text=True).strip()}"}
     command = [*CONCOORD, "gateway", "--listen", "127.0.0.1:0", "-b", cluster.address]
     with (

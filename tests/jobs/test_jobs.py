@@ -18,6 +18,7 @@ import pydantic
 import pytest
 from support.dev import CONCOORD
 from support.stopwatch import takes_less_than
+from support.tokens import key_client
 from support.waiting import retried, until
 
 import concoord
@@ -589,7 +590,7 @@ def test_command_line_starts_and_signals_a_job_with_json(cluster, jobs):
 
 def test_token_for_one_queue_reaches_its_jobs_and_no_others(cluster, tmp_path):
     token = tmp_path / "token"
-    command = [*CONCOORD, "key", "client", "web", "--call", "Jobs/mine", "--call", "StoredJob/*"]
+    command = [*key_client(), "web", "--call", "Jobs/mine", "--call", "StoredJob/*"]
     subprocess.run([*command, "-o", token], check=True, capture_output=True)
     address = f"{cluster.address}?key={token}"
     with Jobs(address, name="mine") as mine, Jobs(address, name="other") as other:
@@ -612,7 +613,7 @@ def test_worker_whose_token_may_not_store_steps_takes_no_job(cluster, tmp_path):
     token = tmp_path / "token"
     methods = "take", "finish", "fail", "hand_back"
     rights = [word for it in methods for word in ("--call", f"Jobs/narrow.{it}")]
-    command = [*CONCOORD, "key", "client", "worker", *rights, "-o", token]
+    command = [*key_client(), "worker", *rights, "-o", token]
     subprocess.run(command, check=True, capture_output=True)
     with (
         Jobs(cluster.address, name="narrow") as operator,

@@ -285,7 +285,16 @@ def test_task_can_be_given_by_its_name(jobs, schedule):
 
 def test_rule_with_a_task_needs_the_right_to_call_its_queue(cluster, jobs, schedule, tmp_path):
     def connect(client: str, *rights: str) -> Schedule:
-        words = ["key", "client", client, "--call", "Schedule/report", *rights]
+        words = [
+            "key",
+            "client",
+            client,
+            "-b",
+            cluster.address,
+            "--call",
+            "Schedule/report",
+            *rights,
+        ]
         subprocess.run([*CONCOORD, *words, "-o", tmp_path / client], check=True)
         return Schedule(f"{cluster.address}?key={tmp_path / client}", name="report")
 

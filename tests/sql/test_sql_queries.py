@@ -22,6 +22,7 @@ import pytest
 import queried
 from queried import Customer, Order, Shelf, Wallet
 from support.dev import CONCOORD
+from support.tokens import key_client
 from support.waiting import until
 
 import concoord
@@ -220,7 +221,7 @@ def test_duckdb_loads_no_extension_and_contacts_no_host(db) -> None:
 def test_no_token_can_run_sql(address: str, tmp_path: Path, monkeypatch) -> None:
     key = tmp_path / "token"
     rights = "--read=*", "--call=*", "--admin=*", "--attributes=*"
-    subprocess.run([*CONCOORD, "key", "client", "web", *rights, "-o", key], check=True)
+    subprocess.run([*key_client(), "web", *rights, "-o", key], check=True)
     for words in [TOTAL], []:
         assert "needs the cluster key" in command(*words, "-b", address, "--key", key, code=8)
     # The session keeps the token, although the default key file is that of an operator.

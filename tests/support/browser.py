@@ -12,6 +12,7 @@ from playwright.sync_api import expect, sync_playwright
 
 from support.dev import CONCOORD, Api
 from support.needs import require
+from support.tokens import key_client
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -44,7 +45,7 @@ def console(url: str) -> Iterator[Page]:
 
 def token(name: str, *rights: str) -> str:
     """Create a token with the default key."""
-    return subprocess.check_output([*CONCOORD, "key", "client", name, *rights], text=True).strip()
+    return subprocess.check_output([*key_client(), name, *rights], text=True).strip()
 
 
 @contextlib.contextmanager

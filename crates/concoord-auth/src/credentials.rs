@@ -75,14 +75,19 @@ fn default_path(config: Option<PathBuf>, user: &User) -> PathBuf {
     let config = config.or_else(|| Some(user.home.as_ref()?.join(".config")));
     match config.map(|folder| folder.join("concoord/keys")) {
         Some(path) if path.exists() || can_create(&path, user) => path,
-        // Unlike /tmp, this folder survives a reboot. Unlike XDG_RUNTIME_DIR, sudo can't hide it.
-        _ => format!("/var/tmp/concoord-{}/keys", user.uid).into(),
+        _ => spare_folder(user).join("keys"),
     }
+}
+
+/// Returns the folder for the files of a user whose home folder is read-only.
+pub(crate) fn spare_folder(user: &User) -> PathBuf {
+    // Unlike /tmp, this folder survives a reboot. Unlike XDG_RUNTIME_DIR, sudo can't hide it.
+    format!("/var/tmp/concoord-{}", user.uid).into()
 }
 
 /// Returns whether the user can create this file with its folders. The answer must be the same
 /// with sudo, so this also checks the permission bits, which `access` ignores for root.
-fn can_create(path: &Path, user: &User) -> bool {
+pub(crate) fn can_create(path: &Path, user: &User) -> bool {
     let existing = path.ancestors().find_map(|it| Some((it, fs::metadata(it).ok()?)));
     let Some((folder, found)) = existing else { return false };
     let write_bit = if found.uid() == user.uid { 0o200 } else { 0o002 };

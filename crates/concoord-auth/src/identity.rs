@@ -9,7 +9,10 @@
 //! replica
 //! operator ann
 //! client web; read *; call hits.*; issued 2026-12-23T16:04:33Z; until 2027-06-01
+//! client web; read *; cluster 00000000c0ffee00; issued 2026-12-23T16:04:33Z
 //! ```
+//!
+//! `cluster` keeps the token out of other clusters that have the same key.
 //!
 //! `issued` makes it possible to revoke the tokens of a client by its name and the current time. A
 //! token that is created later is valid again.
@@ -42,6 +45,9 @@ pub enum Identity {
         name: String,
         /// What it may do.
         rights: Rights,
+        /// The id of the cluster that the token opens. Without it, the token opens each cluster that
+        /// has the key.
+        cluster: Option<u64>,
         /// When the token was created. Without it, any revocation of the name applies.
         issued: Option<Timestamp>,
         /// When the token expires.
@@ -177,11 +183,12 @@ impl fmt::Display for Identity {
         match self {
             Self::Replica => f.write_str("replica"),
             Self::Operator(name) => write!(f, "operator {name}"),
-            Self::Client { name, rights, issued, until } => {
+            Self::Client { name, rights, cluster, issued, until } => {
                 write!(f, "client {name}")?;
                 for (right, pattern) in rights.iter() {
                     write!(f, "; {} {pattern}", right.name())?;
                 }
+                cluster.map_or(Ok(()), |cluster| write!(f, "; cluster {cluster:016x}"))?;
                 issued.map_or(Ok(()), |issued| write!(f, "; issued {issued}"))?;
                 until.map_or(Ok(()), |until| write!(f, "; until {until}"))
             }
@@ -200,9 +207,13 @@ impl FromStr for Identity {
             "replica" => Self::Replica,
             "operator" => Self::Operator(name.into()),
             "client" => {
-                let (mut rights, mut issued, mut until) = (Rights::default(), None, None);
+                let mut rights = Rights::default();
+                let (mut cluster, mut issued, mut until) = (None, None, None);
                 for (key, value) in clauses {
                     match (key, Right::from_name(key)) {
+                        ("cluster", _) => {
+                            cluster = Some(u64::from_str_radix(value, 16).map_err(|_| error())?);
+                        }
                         ("issued", _) => issued = Some(value.parse().map_err(|_| error())?),
                         ("until", _) => until = Some(value.parse().map_err(|_| error())?),
                         (_, Some(right)) => {
@@ -211,7 +222,7 @@ impl FromStr for Identity {
                         (_, None) => return Err(error()),
                     }
                 }
-                Self::Client { name: name.into(), rights, issued, until }
+                Self::Client { name: name.into(), rights, cluster, issued, until }
             }
             _ => return Err(error()),
         };
@@ -258,7 +269,8 @@ mod tests {
     #[test]
     fn identity_is_read_back_from_its_text() {
         let texts = ["replica", "operator ann", "operator CORP\\ann", "client web", WEB];
-        for text in texts.into_iter().chain(["client web; read *; call hits.*; until 2027-06-01"]) {
+        let texts = texts.into_iter().chain(["client web; read *; cluster 00000000c0ffee00"]);
+        for text in texts.chain(["client web; read *; call hits.*; until 2027-06-01"]) {
             assert_eq!(read(text).to_string(), text);
         }
     }
@@ -281,6 +293,8 @@ mod tests {
             "client web;admin *",
             "client web; admin",
             "client web; quota 3",
+            "client web; cluster c0ffee",
+            "client web; cluster 0000000000000001; cluster 0000000000000002",
             "client web; until tomorrow",
             "client web; until 2027-06-01; until 2099-01-01",
             "client web; until 2027-06-01; read *",

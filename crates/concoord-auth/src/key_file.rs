@@ -244,7 +244,7 @@ fn read(path: &Path, user: &User) -> Result<(Zeroizing<String>, Version), Proble
 }
 
 /// Returns the text with `\n` for each kind of line end.
-fn read_text(from: impl Read) -> io::Result<Zeroizing<String>> {
+pub(crate) fn read_text(from: impl Read) -> io::Result<Zeroizing<String>> {
     let mut bytes = Zeroizing::new(Vec::new());
     if from.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)? > FILE_BYTES_MAX {
         return Err(io::ErrorKind::FileTooLarge.into());
@@ -256,7 +256,7 @@ fn read_text(from: impl Read) -> io::Result<Zeroizing<String>> {
 
 /// Refuses a path that another user may have prepared: any user can create files, folders and links
 /// in a folder such as /var/tmp.
-fn check_path(path: &Path, user: &User) -> io::Result<()> {
+pub(crate) fn check_path(path: &Path, user: &User) -> io::Result<()> {
     for part in absolute(path)?.ancestors() {
         if let Some(Ok(parent)) = part.parent().map(fs::metadata)
             && parent.mode() & 0o002 != 0
@@ -344,7 +344,7 @@ fn write(
     File::open(folder)?.sync_all()
 }
 
-fn create_folder(path: &Path, user: &User) -> io::Result<()> {
+pub(crate) fn create_folder(path: &Path, user: &User) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
@@ -361,7 +361,7 @@ fn create_folder(path: &Path, user: &User) -> io::Result<()> {
 /// Returns the owner that a new file in this folder needs, if it is not the user of this process.
 /// If root creates the file, it belongs to the owner of the folder. In a world-writable folder such
 /// as /var/tmp, it belongs to the user who called sudo.
-fn owner_in(folder: &Path, user: &User) -> io::Result<(Option<u32>, Option<u32>)> {
+pub(crate) fn owner_in(folder: &Path, user: &User) -> io::Result<(Option<u32>, Option<u32>)> {
     let folder = fs::metadata(folder)?;
     Ok(if !geteuid().is_root() {
         (None, None)

@@ -23,6 +23,7 @@
 //! token files, and looks up the current user.
 
 mod channel;
+mod cluster_notes;
 mod credentials;
 mod expiry;
 mod identity;
@@ -37,6 +38,7 @@ mod token;
 mod user;
 
 pub use channel::Channel;
+pub use cluster_notes::{ClusterNote, HeldNote};
 pub use credentials::{Credentials, KEY_FILE_VARIABLE};
 pub use expiry::Expiry;
 pub use identity::{Identity, IdentityError, MissingRight};

@@ -314,7 +314,13 @@ mod tests {
     fn name_can_not_add_rights() {
         let name = "web; admin *".to_owned();
         let until = "2027-06-01".parse().ok();
-        let identity = Identity::Client { name, rights: Default::default(), issued: None, until };
+        let identity = Identity::Client {
+            name,
+            rights: Default::default(),
+            cluster: None,
+            issued: None,
+            until,
+        };
         let refused = Token::sign(ring().primary(), &identity);
         assert!(matches!(refused, Err(TokenError::InvalidName(_))));
     }

@@ -183,6 +183,9 @@ impl Machine {
             let code = Arc::new(state.catalog.code.without_notes());
             Arc::make_mut(&mut state.catalog).code = code;
         }
+        if !state.has_ancestors() {
+            state.ancestors.clear();
+        }
         version1::fit_founded(state, self.objects.classes());
         state.note_if_unused();
     }
@@ -198,6 +201,7 @@ impl Machine {
     /// that view.
     pub(crate) fn continue_backup(&mut self, own: View, wall_ms: u64) {
         let view = &mut self.state.view;
+        self.state.ancestors.insert(view.cluster);
         *view = View {
             version: view.version,
             recovery_epoch: view.recovery_epoch + 1,

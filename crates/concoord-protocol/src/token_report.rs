@@ -48,6 +48,8 @@ pub enum TokenFlaw {
     Revoked,
     /// None of the replica's keys has signed the token.
     UnknownKey,
+    /// The token names another cluster.
+    OtherCluster,
 }
 
 impl TokenFlaw {
@@ -58,6 +60,7 @@ impl TokenFlaw {
             Self::Expired => "expired",
             Self::Revoked => "revoked",
             Self::UnknownKey => "unknown_key",
+            Self::OtherCluster => "other_cluster",
         }
     }
 }
@@ -68,6 +71,7 @@ impl fmt::Display for TokenFlaw {
             Self::Expired => "its token has expired",
             Self::Revoked => "its token was revoked",
             Self::UnknownKey => "it uses a removed key, or the key of another cluster",
+            Self::OtherCluster => "its token is for another cluster",
         })
     }
 }

@@ -10,8 +10,8 @@
 //!
 //! 1. A TCP connection starts with a TLS handshake, in which the replica proves that it has the
 //!    cluster key (`keys`). A Unix socket needs no handshake.
-//! 2. The other end sends a token. The [`Authenticator`] checks its MAC, its expiry date and the
-//!    revocations. On a Unix socket, the replica's own user and root need no token.
+//! 2. The other end sends a token. The [`Authenticator`] checks its MAC, its cluster, its expiry date
+//!    and the revocations. On a Unix socket, the replica's own user and root need no token.
 //! 3. Only then does the listener decode the hello. The hello of a peer needs a replica's token.
 //! 4. The [`Authorizer`] of a client's connection checks each request: the session must be the
 //!    client's own, and the token must grant the right. It also removes the names that the client
@@ -36,6 +36,7 @@ mod authenticator;
 mod authorizer;
 mod keys;
 mod listings;
+mod own_note;
 mod searched_fields;
 mod token_watch;
 mod watchers;
@@ -45,3 +46,4 @@ pub(crate) use self::authenticator::Authenticator;
 pub(crate) use self::authorizer::{Authorizer, Denial};
 pub(crate) use self::keys::ReplicaKeys;
 pub(crate) use self::listings::Filtered;
+pub(crate) use self::own_note::OwnNote;

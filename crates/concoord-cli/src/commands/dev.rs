@@ -19,7 +19,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use concoord::Interface;
-use concoord_auth::{Identity, KeyStore, Right, Rights, Token};
+use concoord::tokio::status_of;
+use concoord_auth::{ClusterNote, Credentials, HeldNote, Identity, KeyStore, Right, Rights, Token};
 use concoord_core::builtin::counter;
 use concoord_gateway::{AllowedOrigin, FaultInjection, GatewayConfig};
 use concoord_protocol::builtin;
@@ -38,8 +39,8 @@ use crate::class_modules;
 use crate::commands::gateway;
 use crate::commands::replica;
 use crate::commands::upgrade;
-use crate::exit::{EXIT_CODES, Failure};
-use crate::options::cluster::BOOTSTRAP;
+use crate::exit::{EXIT_CODES, Failure, unexpected_answer};
+use crate::options::cluster::{BOOTSTRAP, with_key};
 use crate::options::parse::port_or_any;
 use crate::output::{note, say};
 use crate::python;
@@ -215,6 +216,7 @@ async fn serve(
     if cluster.data_dir.is_some() {
         reload::install_first_classes(cluster).await?;
     }
+    let _note = note_cluster(cluster).await?;
     let gateway = listener.local_addr().map_err(Failure::failed)?;
     say(instructions(cluster, interfaces, gateway, &token));
     findings.inspect(|text| note(text));
@@ -238,6 +240,20 @@ async fn serve(
     .0 {}
 }
 
+/// Notes the cluster beside the user's default key file, so that `concoord key client` finds the cluster
+/// and its key. If the note can't be written, the command needs `--key`.
+async fn note_cluster(cluster: &DevCluster) -> Result<Option<HeldNote>, Failure> {
+    let bootstrap = with_key(&cluster.bootstrap(), &cluster.key_file());
+    let status = status_of(bootstrap.parse()?, CALL_TIMEOUT).await?;
+    let note = ClusterNote {
+        cluster: status.view.ok_or_else(unexpected_answer)?.cluster.0,
+        address: status.replica.address.to_string(),
+        folder: None,
+        signer: Some(cluster.key_file()),
+    };
+    Ok(note.add_to(&Credentials::Default.path()).ok())
+}
+
 /// Creates a key for this cluster alone, so that the printed token is invalid in other clusters.
 fn create_key_and_token(path: &Path) -> Result<Token, Failure> {
     let keys = KeyStore::load_or_create(path)?;
@@ -246,6 +262,7 @@ fn create_key_and_token(path: &Path) -> Result<Token, Failure> {
         .with(Right::Admin, all())
         .with(Right::Attributes, all())
         .with(Right::Edit, all());
-    let identity = Identity::Client { name: "dev".into(), rights, issued: None, until: None };
+    let identity =
+        Identity::Client { name: "dev".into(), rights, cluster: None, issued: None, until: None };
     Token::sign(keys.ring().primary(), &identity).map_err(Failure::failed)
 }

@@ -1,5 +1,7 @@
 //! `concoord key`: copies and rotates the cluster key, and creates and revokes tokens.
 
+mod token_target;
+
 use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -22,6 +24,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 use serde_json::json;
 
+use self::token_target::TokenTarget;
 use crate::admin;
 use crate::exit::{Exit, Failure};
 use crate::member_statuses;
@@ -50,6 +53,9 @@ pub(crate) enum Command {
         json: bool,
     },
     /// Create a token with limited rights, for a program
+    ///
+    /// The token opens one cluster, and those that restore its backups. If no cluster on this host uses
+    /// the key file, and there is no -b, the token opens each cluster that has the key.
     Client(NewToken),
     /// Make a running cluster refuse all existing tokens with a name
     Revoke {
@@ -109,6 +115,9 @@ pub(crate) struct NewToken {
     /// Write the token to this file, which only its owner can read; - prints it [default: -]
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
+    /// The running cluster that the token opens [default: the only one that uses the key file]
+    #[arg(short, long, value_name = "BOOTSTRAP")]
+    boot: Option<String>,
     #[command(flatten)]
     key: KeyOption,
 }
@@ -183,6 +192,7 @@ fn create_token(options: &NewToken) -> Result<(), Failure> {
         write_keys,
         expires,
         output,
+        boot,
         key,
     } = options;
     let mut rights = Rights::default();
@@ -208,9 +218,14 @@ fn create_token(options: &NewToken) -> Result<(), Failure> {
     if rights.iter().all(|(right, _)| right == Right::Attributes) {
         note("Without --read, --call or --admin, this token allows only `concoord status`.");
     }
-    let issued = Some(timestamp(wall_ms()));
-    let identity = Identity::Client { name: name.clone(), rights, issued, until: *expires };
-    let keys = KeyStore::load(&key.credentials().path())?;
+    let target = match boot {
+        Some(boot) => TokenTarget::at(&ClusterOptions::new(boot.clone(), key.clone()), TIMEOUT)?,
+        None => TokenTarget::of_key_file(key)?,
+    };
+    let (cluster, issued) = (target.cluster.map(|id| id.0), Some(timestamp(wall_ms())));
+    let identity =
+        Identity::Client { name: name.clone(), rights, cluster, issued, until: *expires };
+    let keys = KeyStore::load(&target.key_file)?;
     let token = Token::sign(keys.ring().primary(), &identity).map_err(Failure::usage)?;
     let is_printed = |path: &Path| matches!(Destination::of(path), Ok(Destination::StandardOutput));
     match output.as_deref().filter(|path| !is_printed(path)) {
@@ -219,6 +234,9 @@ fn create_token(options: &NewToken) -> Result<(), Failure> {
             note(format!("{}: {identity}", path.display()));
         }
         None => drop(say(token.to_text().as_str())),
+    }
+    if cluster.is_none() {
+        note("This token opens each cluster that has the key. To limit it to one, add -b.");
     }
     Ok(())
 }

@@ -129,7 +129,8 @@ pub(crate) fn read_events(
 fn token() -> Token {
     let keys = KeyStore::load(&Credentials::find(None).path()).expect("the run has a key");
     let rights = Rights::default().with(Right::Call, "*".parse().expect("a valid pattern"));
-    let identity = Identity::Client { name: "http".into(), rights, issued: None, until: None };
+    let identity =
+        Identity::Client { name: "http".into(), rights, cluster: None, issued: None, until: None };
     Token::sign(keys.ring().primary(), &identity).expect("a valid identity")
 }
 

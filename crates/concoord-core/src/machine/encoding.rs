@@ -1,6 +1,6 @@
 //! The state as the bytes of a snapshot, in the format of its cluster version.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::code::{Code, Migration, Repeats, UpgradeOptions};
 use concoord_protocol::quota::PerQuota;
 use concoord_protocol::version::{Version, Versions};
+use concoord_protocol::view::ClusterId;
 use concoord_protocol::worker::Salt;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -91,6 +92,7 @@ impl Snapshot {
         let mut captured = CapturedState::decode(&self.state, "")?;
         let state = &mut captured.state;
         state.revocations = former.revocations;
+        state.ancestors.extend(former.ancestors);
         state.view.recovery_epoch = state.view.recovery_epoch.max(former.view.recovery_epoch);
         let session_epochs = &mut state.restores.session_epochs;
         *session_epochs = former.restores.session_epochs.max(*session_epochs);
@@ -145,6 +147,7 @@ struct Version5 {
 #[derive(Default, Serialize, Deserialize)]
 struct Version6 {
     origin_ms: Option<i64>,
+    ancestors: BTreeSet<ClusterId>,
 }
 
 impl CapturedState {
@@ -170,7 +173,7 @@ impl CapturedState {
         } else {
             ((version3, version4, version5, version6), objects) = decode(encoded)?;
         }
-        let Version6 { origin_ms } = version6;
+        let Version6 { origin_ms, ancestors } = version6;
         let Version4 { rewound_ms, counted_reads } = version4;
         let Version5 { salt, upgrade_salt, restores, conversion, hosted_start } = version5;
         let (state, sessions, late, containment, disks, previous_code, options, erasures, age) =
@@ -183,6 +186,7 @@ impl CapturedState {
             salt,
             restores,
             origin_ms,
+            ancestors,
             ..state
         };
         state.containment.counted_reads = counted_reads;
@@ -231,7 +235,8 @@ impl CapturedState {
             if state.view.version == Version::V5 {
                 return encode(&(version3, version4, version5), objects);
             }
-            let version6 = Version6 { origin_ms: state.origin_ms };
+            let version6 =
+                Version6 { origin_ms: state.origin_ms, ancestors: state.ancestors.clone() };
             return encode(&(version3, version4, version5, version6), objects);
         }
         if state.has_store() {

@@ -293,7 +293,10 @@ impl State {
         // These belong to the cluster, and not to its data.
         Arc::make_mut(&mut self.catalog).embedded.clone_from(&old.catalog.embedded);
         self.quotas = old.quotas.unmeasured_since(index);
-        self.view = old.view;
+        let source = std::mem::replace(&mut self.view, old.view).cluster;
+        if self.has_ancestors() {
+            self.ancestors.extend(old.ancestors.into_iter().chain([source]));
+        }
         self.revocations = old.revocations;
         self.erasures = old.erasures;
         self.salt = old.salt;

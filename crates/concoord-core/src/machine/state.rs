@@ -9,7 +9,7 @@ use concoord_protocol::classes::ClassChanges;
 use concoord_protocol::code::{Code, Migration, PreviousCode, UpgradeId, UpgradeOptions};
 use concoord_protocol::limits::{SESSION_CALLS_MAX, SESSION_WINDOW};
 use concoord_protocol::version::Version;
-use concoord_protocol::view::{Cause, View};
+use concoord_protocol::view::{Cause, ClusterId, View};
 use concoord_protocol::worker::Salt;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -95,6 +95,10 @@ pub(crate) struct State {
     /// could tell. Versions from 6 on encode this.
     #[serde(skip)]
     pub(crate) origin_ms: Option<i64>,
+    /// The clusters whose backups this one has restored, with their own ancestors. The tokens that name
+    /// them open this cluster, too. Versions from 6 on encode this.
+    #[serde(skip)]
+    pub(crate) ancestors: BTreeSet<ClusterId>,
 }
 
 impl State {
@@ -250,6 +254,12 @@ impl State {
         self.view.version >= Version::V6
     }
 
+    /// Whether the cluster version stores [`State::ancestors`]. Otherwise the set must be empty, so that
+    /// a replica has the same one after it has loaded a snapshot.
+    pub(super) fn has_ancestors(&self) -> bool {
+        self.view.version >= Version::V6
+    }
+
     /// Records that no client has written to the cluster, if no client has ever connected. Call it when
     /// the cluster is founded, and when its version is raised: older versions can't record that.
     pub(super) fn note_if_unused(&mut self) {
@@ -323,6 +333,7 @@ impl State {
             containment: self.containment.clone(),
             previous_code: self.previous_code.clone(),
             restores: self.restores.without_records(),
+            ancestors: self.ancestors.clone(),
             ..*self
         }
     }

@@ -147,6 +147,16 @@ impl Replica {
         self.base.machine.state().revocations.get(client_name).copied()
     }
 
+    /// Whether the tokens that name that cluster open this one: it is the same cluster, or this one has
+    /// restored its data. `None` if this replica lacks the state to tell: it is joining, or a witness.
+    #[must_use]
+    pub fn accepts_tokens_of(&self, named: ClusterId) -> Option<bool> {
+        if self.cluster()? == named {
+            return Some(true);
+        }
+        (!self.base.is_witness()).then(|| self.base.machine.state().ancestors.contains(&named))
+    }
+
     /// Whether a restore of the running cluster has ended that session, or the session had ended before.
     #[must_use]
     pub fn predates_restore(&self, session: SessionId) -> bool {

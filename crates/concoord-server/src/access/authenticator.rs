@@ -12,6 +12,7 @@ use concoord_auth::{
 };
 use concoord_protocol::message::{KeyChange, Welcome};
 use concoord_protocol::token_report::{TokenFlaw, TokenReport};
+use concoord_protocol::view::ClusterId;
 
 use super::audit::{AuditLog, Source};
 use super::keys::ReplicaKeys;
@@ -47,6 +48,17 @@ enum AuthenticationError {
     Token(#[from] TokenError),
     #[error("the token was revoked ({0}): create a new one with `concoord key client`")]
     Revoked(Identity),
+    #[error(
+        "the token is for another cluster ({0}): create one for this cluster with `concoord key \
+         client` and -b"
+    )]
+    OtherCluster(Identity),
+    /// Another replica may accept the token, so this is no refusal.
+    #[error(
+        "this replica is joining its cluster or is a witness, and can't check the cluster that the \
+         token names: ask another replica, or use a new token"
+    )]
+    UnknownCluster,
     /// Replicas and operators have the keys, so they need no new token.
     #[error("the key of this connection was removed")]
     RemovedKey,
@@ -80,6 +92,9 @@ impl Authenticator {
         match self.identify(connection, reader, source).await {
             Ok(identity) => return Some(identity),
             Err(AuthenticationError::Read(ReadError::Closed)) => {}
+            Err(error @ AuthenticationError::UnknownCluster) => {
+                connection.send(&Welcome::NotYet(error.to_string()));
+            }
             Err(error) => {
                 connection.send(&Welcome::Denied(self.refuse(&error, source)));
             }
@@ -152,7 +167,13 @@ impl Authenticator {
     /// Records a request that a front end has refused.
     pub(crate) fn record_refusal(&self, from: IpAddr, name: Option<String>, reason: &str) {
         let rights = Rights::default();
-        let client = name.map(|name| Identity::Client { name, rights, issued: None, until: None });
+        let client = name.map(|name| Identity::Client {
+            name,
+            rights,
+            cluster: None,
+            issued: None,
+            until: None,
+        });
         self.audit.refusal("request_refused", client.as_ref(), Source::Host(from), reason);
     }
 
@@ -221,6 +242,13 @@ impl Authenticator {
                 Identity::Replica | Identity::Operator(_) => AuthenticationError::RemovedKey,
             });
         }
+        if let Identity::Client { cluster: Some(named), .. } = identity {
+            match self.replica.accepts_tokens_of(ClusterId(*named)) {
+                Some(true) => {}
+                Some(false) => return Err(AuthenticationError::OtherCluster(identity.clone())),
+                None => return Err(AuthenticationError::UnknownCluster),
+            }
+        }
         if identity.has_expired(self.replica.now()) {
             return Err(TokenError::Expired(identity.clone()).into());
         }
@@ -236,8 +264,14 @@ impl AuthenticationError {
     /// Returns the identity in a genuine token.
     const fn identity(&self) -> Option<&Identity> {
         match self {
-            Self::Revoked(identity) | Self::Token(TokenError::Expired(identity)) => Some(identity),
-            Self::Read(_) | Self::Token(_) | Self::RemovedKey | Self::OtherUser { .. } => None,
+            Self::Revoked(identity)
+            | Self::OtherCluster(identity)
+            | Self::Token(TokenError::Expired(identity)) => Some(identity),
+            Self::Read(_)
+            | Self::Token(_)
+            | Self::UnknownCluster
+            | Self::RemovedKey
+            | Self::OtherUser { .. } => None,
         }
     }
 
@@ -246,9 +280,10 @@ impl AuthenticationError {
         match self {
             Self::Token(TokenError::Expired(_)) => Some(TokenFlaw::Expired),
             Self::Revoked(_) => Some(TokenFlaw::Revoked),
+            Self::OtherCluster(_) => Some(TokenFlaw::OtherCluster),
             Self::Token(TokenError::UnknownKey) | Self::RemovedKey => Some(TokenFlaw::UnknownKey),
             Self::Read(error) if error.is_wrong_key() => Some(TokenFlaw::UnknownKey),
-            Self::Read(_) | Self::Token(_) | Self::OtherUser { .. } => None,
+            Self::Read(_) | Self::Token(_) | Self::UnknownCluster | Self::OtherUser { .. } => None,
         }
     }
 }

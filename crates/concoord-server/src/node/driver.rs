@@ -30,7 +30,7 @@ pub(super) use self::durability::Disk;
 use self::erasing::ERASING_TIMEOUT;
 use self::ticks::Ticks;
 use self::worker_batch::WorkerBatch;
-use crate::access::AuditLog;
+use crate::access::{AuditLog, OwnNote};
 use crate::archiver::Archiver;
 use crate::date::wall_ms;
 use crate::fail_point::maybe_abort;
@@ -204,6 +204,7 @@ struct Driver {
     local_code: Arc<Code>,
     dns: Rc<DnsPublishers>,
     audit: Rc<AuditLog>,
+    own_note: OwnNote,
     metrics: Rc<Metrics>,
     started: Instant,
     /// Whether this incarnation has applied an erasure, or has started from a state that had one.

@@ -17,7 +17,7 @@ use concoord_protocol::host::HostReport;
 use concoord_protocol::interface::Interface;
 use concoord_protocol::message::{ClientHello, PeerHello, Purpose, Status, Welcome};
 use concoord_protocol::quota::{DiskStatus, QuotaStatus};
-use concoord_protocol::view::Member;
+use concoord_protocol::view::{ClusterId, Member};
 use jiff::Timestamp;
 
 use crate::date::timestamp;
@@ -152,6 +152,10 @@ impl ReplicaHandle {
 
     pub(crate) fn revoked_at(&self, client_name: &str) -> Option<Timestamp> {
         self.replica.borrow().revoked_at(client_name).map(timestamp)
+    }
+
+    pub(crate) fn accepts_tokens_of(&self, named: ClusterId) -> Option<bool> {
+        self.replica.borrow().accepts_tokens_of(named)
     }
 
     pub(crate) fn predates_restore(&self, session: SessionId) -> bool {

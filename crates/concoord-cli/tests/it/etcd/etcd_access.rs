@@ -11,12 +11,18 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use super::{Etcd, all_keys, put_request, single, start};
 use crate::processes::{Host, concoord};
+use crate::tls_stream::KEYS;
 
 const DENIED: &str = "etcdserver: permission denied";
 const NO_IDENTITY: &str = "etcdserver: user name is empty";
 
 pub(super) async fn with_token(etcd: &Etcd, name: &str, rights: &[&str]) -> Etcd {
-    let token = concoord(&[&["key", "client", name], rights].concat()).output().unwrap().stdout;
+    // The clusters of all tests share a key file. No cluster uses the copy, so the token needs no -b.
+    let folder = tempfile::tempdir().unwrap();
+    let keys = folder.path().join("keys");
+    std::fs::copy(KEYS.path(), &keys).unwrap();
+    let mut create = concoord(&[&["key", "client", name], rights].concat());
+    let token = create.arg("--key").arg(keys).output().unwrap().stdout;
     let mut etcd = etcd.clone();
     etcd.connection.authenticate("any", str::from_utf8(&token).unwrap()).await.unwrap();
     etcd

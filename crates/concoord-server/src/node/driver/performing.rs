@@ -34,7 +34,10 @@ impl Driver {
             Action::Backup(connection, metadata, snapshot) => {
                 self.clients.send_backup(connection, metadata, snapshot, self.store.shared.clone());
             }
-            Action::View(view) => self.audit.change("members", &members_as_json(&view)),
+            Action::View(view) => {
+                self.own_note.set(view.cluster);
+                self.audit.change("members", &members_as_json(&view));
+            }
             Action::NewCluster(cluster) => {
                 tracing::info!("NEW CLUSTER {cluster} in {}", disk.location());
             }

@@ -20,6 +20,7 @@ use super::name_lookup::look_up;
 use super::restoring::{HAS_OTHER_MEMBERS, Restored, Restoring};
 use super::stored_code::OpenedFolder;
 use super::worker_batch::WorkerBatch;
+use crate::access::OwnNote;
 use crate::archiver::Archiver;
 use crate::fail_point::maybe_abort;
 use crate::history::{History, HistoryReaders};
@@ -113,6 +114,7 @@ impl Driver {
             inbox,
             dns: Rc::clone(&endpoint.dns),
             audit: Rc::clone(&endpoint.audit),
+            own_note: OwnNote::new(config),
             metrics,
             started: Instant::now(),
             has_erased: false,
