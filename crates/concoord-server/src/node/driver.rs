@@ -7,6 +7,7 @@
 mod durability;
 mod erasing;
 mod name_lookup;
+mod own_note;
 mod performing;
 mod restoring;
 mod startup;
@@ -28,9 +29,10 @@ use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 
 pub(super) use self::durability::Disk;
 use self::erasing::ERASING_TIMEOUT;
+use self::own_note::OwnNote;
 use self::ticks::Ticks;
 use self::worker_batch::WorkerBatch;
-use crate::access::{AuditLog, OwnNote};
+use crate::access::AuditLog;
 use crate::archiver::Archiver;
 use crate::date::wall_ms;
 use crate::fail_point::maybe_abort;

@@ -7,7 +7,7 @@ use concoord_protocol::view::ClusterId;
 
 use crate::node::config::ReplicaConfig;
 
-pub(crate) struct OwnNote {
+pub(super) struct OwnNote {
     key_file: PathBuf,
     address: String,
     folder: Option<PathBuf>,
@@ -16,7 +16,7 @@ pub(crate) struct OwnNote {
 }
 
 impl OwnNote {
-    pub(crate) fn new(config: &ReplicaConfig) -> Self {
+    pub(super) fn new(config: &ReplicaConfig) -> Self {
         Self {
             key_file: config.key_file.clone(),
             address: config.advertise.to_string(),
@@ -27,7 +27,7 @@ impl OwnNote {
     }
 
     /// Writes the note, unless it has this cluster already.
-    pub(crate) fn set(&mut self, cluster: ClusterId) {
+    pub(super) fn set(&mut self, cluster: ClusterId) {
         if self.cluster.replace(cluster) == Some(cluster) {
             return;
         }
