@@ -7,7 +7,6 @@ import collections
 import contextlib
 import logging
 import subprocess
-import sys
 import uuid
 
 import numpy as np
@@ -27,6 +26,7 @@ from corners import (
     Visitor,
 )
 from support.frames import Raised, WorkerProcess
+from support.tokens import key_client
 
 import concoord
 from concoord import aio
@@ -63,7 +63,7 @@ def name():
 
 
 def test_loop_with_a_token_without_attributes_uses_indexes_only_as_python_does(address, tmp_path):
-    command = [sys.executable, "-m", "concoord", "key", "client", "web", "--call", "*"]
+    command = [*key_client(), "web", "--call", "*"]
     path = tmp_path / "token"
     path.touch(0o600)
     path.write_bytes(subprocess.check_output(command))

@@ -244,7 +244,7 @@ fn read(path: &Path, user: &User) -> Result<(Zeroizing<String>, Version), Proble
 }
 
 /// Returns the text with `\n` for each kind of line end.
-fn read_text(from: impl Read) -> io::Result<Zeroizing<String>> {
+pub(crate) fn read_text(from: impl Read) -> io::Result<Zeroizing<String>> {
     let mut bytes = Zeroizing::new(Vec::new());
     if from.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)? > FILE_BYTES_MAX {
         return Err(io::ErrorKind::FileTooLarge.into());

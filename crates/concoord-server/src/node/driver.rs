@@ -9,6 +9,7 @@ mod durability;
 mod erasing;
 mod members_file;
 mod name_lookup;
+mod own_note;
 mod performing;
 mod restoring;
 mod startup;
@@ -32,6 +33,7 @@ use self::cluster_note::ClusterNote;
 pub(super) use self::durability::Disk;
 use self::erasing::ERASING_TIMEOUT;
 use self::members_file::MembersFile;
+use self::own_note::OwnNote;
 use self::ticks::Ticks;
 use self::worker_batch::WorkerBatch;
 use crate::access::AuditLog;
@@ -218,6 +220,7 @@ struct Driver {
     cluster_note: Option<ClusterNote>,
     dns: Rc<DnsPublishers>,
     audit: Rc<AuditLog>,
+    own_note: OwnNote,
     metrics: Rc<Metrics>,
     started: Instant,
     /// Whether this incarnation has applied an erasure, or has started from a state that had one.

@@ -11,12 +11,18 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use super::{Etcd, all_keys, put_request, single, start};
 use crate::processes::{Host, concoord};
+use crate::tls_stream::KEYS;
 
 const DENIED: &str = "etcdserver: permission denied";
 const NO_IDENTITY: &str = "etcdserver: user name is empty";
 
 pub(super) async fn with_token(etcd: &Etcd, name: &str, rights: &[&str]) -> Etcd {
-    let token = concoord(&[&["key", "client", name], rights].concat()).output().unwrap().stdout;
+    // The clusters of all tests share a key file. No cluster uses the copy, so the token needs no -b.
+    let folder = tempfile::tempdir().unwrap();
+    let keys = folder.path().join("keys");
+    std::fs::copy(KEYS.path(), &keys).unwrap();
+    let mut create = concoord(&[&["key", "client", name], rights].concat());
+    let token = create.arg("--key").arg(keys).output().unwrap().stdout;
     let mut etcd = etcd.clone();
     etcd.connection.authenticate("any", str::from_utf8(&token).unwrap()).await.unwrap();
     etcd
@@ -135,6 +141,20 @@ async fn password_of_root_closes_anonymous_access() {
     let mut root = etcd.clone();
     assert!(root.connection.authenticate("root", "guess").await.is_err());
     root.connection.authenticate("root", "secret").await.unwrap();
+
+    let change = async |etcd: &Etcd, password: &str| {
+        let request = UserRequest { name: "root".into(), password: password.into() };
+        etcd.call::<HeaderResponse>("Auth/UserChangePassword", request).await
+    };
+    let app = with_token(&etcd, "app", &["--write-keys", ""]).await;
+    assert_eq!(change(&app, "taken").await.unwrap_err(), DENIED);
+    assert_eq!(change(&etcd, "taken").await.unwrap_err(), NO_IDENTITY);
+    assert!(change(&root, "").await.is_err());
+    change(&root, "new secret").await.unwrap();
+    assert_eq!(etcd.range("a", "").await.unwrap_err(), NO_IDENTITY);
+    assert_eq!(root.range("a", "").await.unwrap_err(), "etcdserver: invalid auth token");
+    assert!(root.connection.authenticate("root", "secret").await.is_err());
+    root.connection.authenticate("root", "new secret").await.unwrap();
     root.call::<HeaderResponse>("Auth/AuthDisable", Empty {}).await.unwrap();
     etcd.put("a", "").await;
 }

@@ -19,6 +19,7 @@ use super::cluster_note::ClusterNote;
 use super::durability::{Disk, random};
 use super::members_file::MembersFile;
 use super::name_lookup::look_up;
+use super::own_note::OwnNote;
 use super::restoring::{HAS_OTHER_MEMBERS, Restored, Restoring};
 use super::stored_code::OpenedFolder;
 use super::worker_batch::WorkerBatch;
@@ -129,6 +130,7 @@ impl Driver {
             inbox,
             dns: Rc::clone(&endpoint.dns),
             audit: Rc::clone(&endpoint.audit),
+            own_note: OwnNote::new(config),
             metrics,
             started: Instant::now(),
             has_erased: false,
