@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import os
+import shutil
 import uuid
 from typing import TYPE_CHECKING
 
@@ -112,7 +113,8 @@ def _own_keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def _own_default_folders(_own_keys: None) -> Iterator[None]:
-    """Keep a replica from continuing with the default data folder of another test."""
+    """Keep a replica from finding the default data folder or the members of another test."""
+    shutil.rmtree(f"{os.environ['XDG_CONFIG_HOME']}/concoord/keys.members", ignore_errors=True)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_STATE_HOME", f"{os.environ['XDG_STATE_HOME']}/{uuid.uuid4().hex}")
         yield

@@ -97,6 +97,7 @@ def test_cluster_of_the_tutorial_takes_nothing_but_counters(host: Host) -> None:
     host.join(1)
     host.join(2, LOCK)
     assert any("the data is in memory" in line for line in host.log(0).splitlines()[:3])
+    assert "It takes only counters. For other objects, use -w or --in-memory" in host.log(0)
     assert Counter(host.bootstrap, name="other").increment_and_get() == 1
     host.ask("snapshot", "save", "backup")
     with concoord.open(host.bootstrap) as db:
@@ -145,6 +146,79 @@ def test_replica_that_starts_before_its_cluster_waits_to_learn_where_the_data_is
     host.up(0, COUNTER, "-w")
     assert "connected" in host.line_of(joining)
     assert host.folders() == ["14000", "14001"]
+
+
+@pytest.mark.parametrize(
+    ("name", "joiner"), [(COUNTER, [COUNTER]), (COUNTER, []), ("-obank.Account", ["-obank"])]
+)
+def test_joiner_without_data_tells_the_first_replica_so(host, name: str, joiner: list[str]) -> None:
+    host.up(0, name)
+    host.join(1, *joiner)
+    host.down()
+    shutil.rmtree(host.state, ignore_errors=True)
+    waits = host.log(1).count("No replica to join yet")
+    joining = host.launch(1, "replica", *joiner, "-b", host.addresses[0])
+    host.until(lambda: host.log(1).count("No replica to join yet") > waits)
+    host.up(0, name)
+    assert "connected" in host.line_of(joining)
+    assert len(host.folders()) == (0 if name == COUNTER else 2)
+
+
+def test_witness_among_the_founders_is_told_to_name_their_class(host: Host) -> None:
+    host.options = ()
+    founders = [host.launch(n, "replica", MAP, "-b", host.bootstrap) for n in (0, 1)]
+    host.launch(2, "replica", "--witness", "-b", host.bootstrap)
+    host.until(lambda: "start each of them with the same -o" in host.log(2))
+    host.kill(2)
+    host.up(2, "--witness", MAP, "-b", host.bootstrap)
+    assert all("connected" in host.line_of(it) for it in founders)
+
+
+def test_joiner_refuses_its_folder_of_another_cluster(host: Host) -> None:
+    host.up(0, MAP)
+    host.join(1, MAP)
+    host.down()
+    shutil.rmtree(host.state / "14000")
+    shutil.rmtree(host.folder / "key.members")
+    host.up(0, MAP)
+    for options in ([MAP, "-p14001"], []):
+        refused = host.run("replica", "-a", host.host, "-b", host.addresses[0], *options)
+        assert refused.returncode == 2
+        assert f"{host.state}/14001 (concoord.object.map.Map) has the data of" in refused.stderr
+    (host.state / "14001").rename(host.folder / "aside")
+    host.join(1, MAP)
+
+
+@pytest.mark.parametrize(("name", "options"), [(MAP, []), (COUNTER, ["-w"])])
+def test_replica_finds_its_members_whichever_default_folder_it_had(host, name, options) -> None:
+    host.up(0, LOCK)
+    host.down()
+    host.up(0, name, *options)
+    host.join(1)
+    host.down()
+    for lost in ("14000", "14000-2"):
+        shutil.rmtree(host.state / lost)
+    host.launch(0, "replica", name)
+    host.until(lambda: "waiting for the former members" in host.log(0))
+    assert host.log(0).count("NEW CLUSTER") == 2
+
+
+def test_copied_folder_of_2_x_is_read_and_a_damaged_one_can_be_avoided(host: Host) -> None:
+    host.up(0, MAP, "--data-dir", host.state / "14000")
+    host.ask("upgrade", "bank.Account")
+    assert host.call("add", "[5]", "--class", "bank.Account") == "5"
+    host.down()
+    (host.state / "14000/lock").unlink()
+    shutil.copytree(host.state / "14000", host.state / "14002")
+    host.up(0, "-obank.Account")
+    assert host.call("add", "[5]", "--class", "bank.Account") == "10"
+
+    for log in host.state.glob("14002/log-*"):
+        log.unlink()
+    refused = host.run("replica", "-a", host.host, "-oshop.Cart")
+    assert refused.returncode == 10
+    assert f"{host.state}/14002 may have the data of this command" in refused.stderr
+    assert "with --data-dir, or use --in-memory" in refused.stderr
 
 
 @pytest.mark.parametrize(("name", "count"), [(COUNTER, 0), (MAP, 3)])

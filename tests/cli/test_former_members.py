@@ -41,7 +41,7 @@ def await_line(cluster: Cluster, n: int, part: str) -> str:
 def start_afresh(cluster: Cluster, advice: str) -> None:
     """Delete what a line of the log names."""
     cluster.kill(0)
-    names = shlex.split(advice.partition("stop all its replicas, and delete ")[2])[::2]
+    names = shlex.split(advice.partition("On this one, delete ")[2])[::2]
     for path in map(Path, names):
         assert path.is_relative_to(cluster.folder)
         shutil.rmtree(path) if path.is_dir() else path.unlink()
@@ -92,6 +92,7 @@ def test_replica_names_the_stopped_member_and_the_way_to_start_afresh(
         cluster.launch(0, "replica", COUNTER)
         advice = await_line(cluster, 0, "start afresh")
         assert cluster.addresses[1] in advice
+        assert "on each replica" in advice
         start_afresh(cluster, advice)
 
 

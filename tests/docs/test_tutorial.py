@@ -143,3 +143,15 @@ def test_commands_of_the_tutorial_keep_the_data_of_an_own_class() -> None:
             host.stop_all("KILL")
         host.serve(*tutorial.REPLICAS)
         host.doctest(tutorial.COUNT)
+
+
+def test_replica_under_sudo_refuses_to_pass_over_the_folder_of_its_caller() -> None:
+    command = tutorial.REPLICAS[0].replace("counter.Counter", "map.Map")
+    with Reader() as host:
+        host.serve(command)
+        host.stop_all("KILL")
+        for words in (command, command.removesuffix(" -p 14000")):
+            refusal = host.run("ann", f"sudo {words}", code=2)
+            assert ".local/state/concoord/14000 (concoord.object.map.Map) fits" in refusal
+        host.serve(f"sudo {command.replace('map.Map', 'lock.Lock')}")
+        assert host.run("root", "find /home/ann/.local -user root") == ""

@@ -13,3 +13,4 @@ mod platforms;
 mod snapshot_bytes;
 mod snapshot_receiver;
 mod snapshot_transfer;
+pub mod stand_in;

@@ -8,6 +8,7 @@ mod heap_trimming;
 mod ready_notice;
 mod running_cluster;
 mod stop_signals;
+mod waiting;
 
 use std::cell::Cell;
 use std::ffi::OsString;
@@ -16,10 +17,9 @@ use std::io;
 use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use concoord::tokio::Client;
-use concoord::{Bootstrap, Error, Options as ClientOptions};
+use concoord::Bootstrap;
 use concoord_auth::{Credentials, KeyStore};
 use concoord_core::builtin;
 use concoord_protocol::address::Address;
@@ -35,15 +35,15 @@ use rustix::process::{Pid, Signal, getppid};
 use serde_json::json;
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
-use tokio::time::sleep;
 
 use self::class_options::classes_to_load;
 pub(crate) use self::class_spelling::check_spelling;
 use self::folder_choice::{DataPlace, Start, refuse_format1};
 use self::heap_trimming::trim_regularly;
 use self::ready_notice::report_serving;
-use self::running_cluster::{KEY_ADVICE, RunningCluster};
+use self::running_cluster::RunningCluster;
 use self::stop_signals::{StopSignals, exit_at_next_signal};
+use self::waiting::{ClusterToJoin, report_waiting};
 use crate::commands::logger;
 use crate::commands::quota::warn_of_tiny_quotas;
 use crate::commands::snapshot::restore_options::{LastStep, RestoreOptions};
@@ -66,14 +66,8 @@ use crate::runtime::runtime;
 /// See `concoord/_host/runtime/breakpoints.py`.
 pub(crate) const CONSOLE_VARIABLE: &str = "CONCOORD_CONSOLE";
 
-/// How often a replica that finds no member to join says so.
-const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
-
 /// How long a fence command may take: enough to switch a host off.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Timeout for the test connection to a member, and for looking up its name.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -333,16 +327,9 @@ fn configure_and_serve(
     installed: Option<PathBuf>,
     restore: Option<(Backup, RestoreOptions)>,
 ) -> Result<(), Failure> {
-    concoord_os::limit_free_memory();
+    prepare_process(options)?;
     let (backup, restoring) = restore.unzip();
     let restoring = restoring.unwrap_or_default();
-    options.parent.map(end_with_parent).transpose()?;
-    // A command that only runs the replica for a moment must still get Ctrl-C.
-    if options.alone && !options.quiet {
-        // The terminal would stop a worker of its own session that reads from it. This fails if the
-        // process leads a group, as it does if it has left the session already.
-        rustix::process::setsid().ok();
-    }
     options.objectname.iter().try_for_each(|class| check_spelling(class))?;
     let boot_text = options.boot.clone();
     #[cfg(feature = "dns")]
@@ -352,29 +339,30 @@ fn configure_and_serve(
     let key_file = key_file(options, boot.as_ref())?;
     let boot_text = boot_text.map(|boot| with_key(&boot, &key_file));
     let python = python::choose(options.python.first().map(PathBuf::as_path), installed.as_deref());
-    let ignores_classes =
-        options.alone && options.data_dir.as_deref().and_then(stored_class).is_some();
-    let named = if ignores_classes { &[][..] } else { &options.objectname };
+    let named = named_classes(options);
     let classes = class_options::expand(named, &python);
     let given = classes.as_deref().unwrap_or(named).to_vec();
-    let (Endpoint { listener, address, listening }, place) =
-        open_place(options, boot.as_ref(), boot_text.as_deref(), &given, backup.as_ref())?;
-    let is_default = matches!(place, DataPlace::DefaultFolder(_));
-    if let (Some(folder), None) = (place.folder(), &backup) {
-        refuse_format1(folder, is_default, &address)?;
+    let to_join = boot.as_ref().zip(boot_text.as_deref()).map(|(replicas, boot)| ClusterToJoin {
+        replicas,
+        boot,
+        key_file: &key_file,
+        has_class: !given.is_empty(),
+        may_create: may_create(options, None),
+    });
+    let (endpoint, place) = open_place(options, to_join.as_ref(), &given, backup.as_ref())?;
+    if backup.is_none() {
+        refuse_format1(&place, &endpoint.address)?;
     }
 
-    let _logging = start_logging(options, &address).map_err(Failure::usage)?;
+    let _logging = start_logging(options, &endpoint.address).map_err(Failure::usage)?;
     let stored = place.folder().and_then(stored_class);
-    let is_used = stored.is_some();
-    let object =
-        choose_object(options, python, classes, backup.as_ref(), stored, boot_text.as_deref())?;
-    let mut config = configure(options, address, boot, object);
+    let has_code = backup.is_none() && (stored.is_some() || to_join.is_some());
+    let classes = classes_to_load(classes, has_code)?;
+    let class = default_class(&classes, backup.as_ref(), stored, to_join.as_ref(), &endpoint)?;
+    let Endpoint { listener, address, listening } = endpoint;
+    let mut config = configure(options, address, boot, object(options, class, &classes, python));
     config.archive = options.archive.check(place.folder())?;
-    config.data_dir = place.folder().map(Into::into);
-    config.default_folder_for = is_default
-        .then(|| given.into_iter().filter(|class| builtin::built_in(class).is_some()).collect());
-    config.takes_only_counters = matches!(place, DataPlace::OnlyCounters);
+    place.configure(&mut config, given);
     config.restore = backup;
     refuse_empty_cluster(&config)?;
     config.metrics = options.metrics.map(listen_for_metrics).transpose()?;
@@ -397,19 +385,9 @@ fn configure_and_serve(
             front_end.drain().await;
         }
     };
-    // Only a new replica gets the advice to omit -b. A replica with a used data folder may be a
-    // member, and would then create no cluster.
-    let is_new = config
-        .data_dir
-        .as_ref()
-        .is_none_or(|folder| !folder.read_dir().is_ok_and(|mut files| files.next().is_some()));
-    let may_create =
-        if options.alone { !is_used } else { is_new && !options.learner && !options.witness };
+    let may_create = may_create(options, config.data_dir.as_deref());
     // A founder needs no reminders from `report_waiting`: the core logs what it waits for.
     let boot = boot_text.filter(|_| config.founders.is_empty());
-    if let Err(error) = concoord_os::raise_file_limit() {
-        tracing::debug!("the limit on open files can't be raised: {error}");
-    }
     runtime()?.block_on(async {
         let listener = listener.map(tokio::net::TcpListener::from_std).transpose();
         let listener = listener.map_err(Failure::failed)?;
@@ -420,6 +398,40 @@ fn configure_and_serve(
         let served = spawn_local(serving).await;
         served.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     })
+}
+
+fn prepare_process(options: &Options) -> Result<(), Failure> {
+    concoord_os::limit_free_memory();
+    options.parent.map(end_with_parent).transpose()?;
+    // A command that only runs the replica for a moment must still get Ctrl-C.
+    if options.alone && !options.quiet {
+        // The terminal would stop a worker of its own session that reads from it. This fails if the
+        // process leads a group, as it does if it has left the session already.
+        rustix::process::setsid().ok();
+    }
+    Ok(())
+}
+
+/// Returns the words of `-o`, unless they are only for a new folder, and the folder is used.
+fn named_classes(options: &Options) -> &[String] {
+    let is_ignored = options.alone && options.data_dir.as_deref().and_then(stored_class).is_some();
+    if is_ignored { &[] } else { &options.objectname }
+}
+
+fn raise_file_limit() {
+    if let Err(error) = concoord_os::raise_file_limit() {
+        tracing::debug!("the limit on open files can't be raised: {error}");
+    }
+}
+
+/// Returns whether the replica with that data folder would create a cluster without `-b`. One with a used
+/// folder may be a member.
+fn may_create(options: &Options, folder: Option<&Path>) -> bool {
+    if options.alone {
+        return folder.and_then(stored_class).is_none();
+    }
+    let has_files = |folder: &Path| folder.read_dir().is_ok_and(|mut files| files.next().is_some());
+    !folder.is_some_and(has_files) && !options.learner && !options.witness
 }
 
 fn start_logging(options: &Options, address: &Address) -> io::Result<Option<logging::Guard>> {
@@ -448,17 +460,17 @@ fn end_with_parent(parent: i32) -> Result<(), Failure> {
 /// Opens the port, and chooses where the data is. `given` are the classes of `-o`.
 fn open_place(
     options: &Options,
-    boot: Option<&Bootstrap>,
-    boot_text: Option<&str>,
+    to_join: Option<&ClusterToJoin<'_>>,
     given: &[String],
     backup: Option<&Backup>,
 ) -> Result<(Endpoint, DataPlace), Failure> {
+    let boot = to_join.map(|it| it.replicas);
     if options.in_memory || options.data_dir.is_some() {
         let place = options.data_dir.clone().map_or(DataPlace::Memory, DataPlace::NamedFolder);
         return Ok((options.address.open(boot)?, place));
     }
     // Ask before the port is open. Replicas that start together would wait for each other's answer.
-    let cluster = boot_text.and_then(|boot| RunningCluster::ask(boot).ok());
+    let cluster = to_join.and_then(|it| RunningCluster::ask(it.boot).ok());
     let mut endpoint = options.address.open(boot)?;
     let mut classes = given.to_vec();
     if let Some(backup) = backup {
@@ -474,20 +486,30 @@ fn open_place(
         serves_etcd: options.etcd.is_served(),
         #[cfg(not(feature = "etcd"))]
         serves_etcd: false,
-        is_port_open: !options.address.names_port() && !is_listed,
-        awaited: boot_text.filter(|_| backup.is_none() && (!is_listed || classes.is_empty())),
-        may_create: !classes.is_empty() && !options.learner && !options.witness,
+        may_take_any_port: !options.address.names_port() && !is_listed,
+        awaited: to_join.filter(|_| backup.is_none() && (!is_listed || classes.is_empty())),
     };
     let place = start.choose(cluster, &mut endpoint)?;
     Ok((endpoint, place))
 }
 
-/// Asks the cluster for the class of its default object, until a member answers.
-fn ask_for_class(boot: Option<&str>) -> Result<String, Failure> {
-    let boot = boot.ok_or_else(|| {
+/// Returns the class of the default object. `stored` is that of the data folder. If only the cluster knows
+/// it, this waits until a member answers.
+fn default_class(
+    classes: &[String],
+    backup: Option<&Backup>,
+    stored: Option<String>,
+    to_join: Option<&ClusterToJoin<'_>>,
+    endpoint: &Endpoint,
+) -> Result<String, Failure> {
+    let named = classes.first().or_else(|| backup.map(|it| &it.metadata.class));
+    if let Some(class) = named.cloned().or(stored) {
+        return Ok(class);
+    }
+    let to_join = to_join.ok_or_else(|| {
         Failure::usage("name a class with -o to start a cluster, or a replica with -b to join one")
     })?;
-    Ok(RunningCluster::wait_for(boot, false)?.class)
+    Ok(to_join.wait(endpoint)?.class)
 }
 
 /// Returns the path of the key file, and creates the file if necessary. It must exist before
@@ -535,6 +557,7 @@ async fn serve(
     last_step: Option<LastStep>,
     drain: impl Future<Output = ()>,
 ) -> Result<(), Failure> {
+    raise_file_limit();
     let (address, is_restoring) = (config.advertise.clone(), last_step.is_some());
     let advice_if_interrupted = advice_if_interrupted(&config);
     let mut signals = StopSignals::listen(config.stays_alone).map_err(Failure::failed)?;
@@ -642,44 +665,6 @@ fn name_options(message: String) -> String {
     })
 }
 
-/// Prints regularly why the replica at that address may not have joined, until it serves calls. Never
-/// returns.
-async fn report_waiting(
-    boot: Option<&str>,
-    address: &Address,
-    may_create: bool,
-    may_await_upgrade: bool,
-    is_serving: &Cell<bool>,
-) {
-    let started = Instant::now();
-    let advice =
-        if may_create { " If there is no cluster yet, omit -b to create one." } else { "" };
-    while let Some(boot) = boot.filter(|_| !is_serving.get()) {
-        let options = ClientOptions { timeout: CONNECT_TIMEOUT, ..ClientOptions::default() };
-        let connected = Client::connect(boot, options).await;
-        if is_serving.get() {
-            break;
-        }
-        if let Err(Error::Unreachable { attempts, .. }) = connected {
-            note(format!("No replica to join yet ({attempts}); trying again.{advice}"));
-        } else if let Err(Error::Denied(_)) = connected {
-            note(KEY_ADVICE);
-        } else if started.elapsed() >= REMINDER_INTERVAL && may_await_upgrade {
-            note(format!(
-                "Not ready yet; `concoord status` has the reason. If it does not list {address}, \
-                 the leader can't connect to that address."
-            ));
-        } else if started.elapsed() >= REMINDER_INTERVAL {
-            note(format!(
-                "Still joining. The leader must be able to connect to {address}; its log says if it \
-                 can't."
-            ));
-        }
-        sleep(REMINDER_INTERVAL).await;
-    }
-    std::future::pending::<()>().await;
-}
-
 fn configure(
     options: &Options,
     address: Address,
@@ -714,26 +699,6 @@ fn configure(
     config.fence = options.fence_cmd.clone().map(|command| FenceSpec { command, timeout });
     config.hides_process = matches!(options.peer_death, Some(PeerDeath::None));
     config
-}
-
-/// `stored` is the default class of the data folder.
-fn choose_object(
-    options: &Options,
-    python: PathBuf,
-    classes: Result<Vec<String>, Failure>,
-    backup: Option<&Backup>,
-    stored: Option<String>,
-    boot: Option<&str>,
-) -> Result<ObjectSpec, Failure> {
-    let has_code = backup.is_none() && (stored.is_some() || boot.is_some());
-    let classes = classes_to_load(classes, has_code)?;
-    let known_class = match (classes.first(), backup) {
-        (Some(class), _) => Some(class.clone()),
-        (None, Some(backup)) => Some(backup.metadata.class.clone()),
-        (None, None) => stored,
-    };
-    let class = known_class.map_or_else(|| ask_for_class(boot), Ok)?;
-    Ok(object(options, class, &classes, python))
 }
 
 fn object(options: &Options, class: String, classes: &[String], python: PathBuf) -> ObjectSpec {

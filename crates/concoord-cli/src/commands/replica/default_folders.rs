@@ -2,16 +2,21 @@
 //!
 //! They are `concoord/PORT` in the user's folder for state, and `PORT-2`, `PORT-3` and so on for further
 //! clusters on that port. Their names depend neither on the current folder nor on the IP address, which
-//! may both change.
+//! may both change. Under sudo they are those of root, since the caller could not use files of root.
 
 use std::collections::BTreeSet;
 use std::env;
 use std::path::PathBuf;
 
+use concoord_auth::User;
 use concoord_protocol::view::ClusterId;
 use concoord_server::storage::{FolderCluster, create_folder, is_unlocked, stored_class};
+use rustix::process::geteuid;
 
 use crate::exit::{Exit, Failure};
+
+/// The user's folder for state, below the home folder.
+const STATE: &str = ".local/state";
 
 /// A default folder that belongs to a cluster.
 pub(super) struct DefaultFolder {
@@ -20,12 +25,26 @@ pub(super) struct DefaultFolder {
     /// `None` until a folder without the file `cluster` was opened.
     pub(super) cluster: Option<ClusterId>,
     classes: BTreeSet<String>,
+    /// False for the folder of another user, in which no file of this one may appear.
+    may_open: bool,
 }
 
 impl DefaultFolder {
     /// Returns the folders of all ports, in the order of their names.
     pub(super) fn all() -> Result<Vec<Self>, Failure> {
-        let Some(parent) = parent().filter(|parent| parent.is_dir()) else { return Ok(Vec::new()) };
+        Self::all_in(parent())
+    }
+
+    /// Returns the folders of the user who has called sudo, if this process does not use them.
+    pub(super) fn of_sudo_caller() -> Result<Vec<Self>, Failure> {
+        let caller = (User::current_uid() != geteuid().as_raw()).then(User::current);
+        let theirs = caller.and_then(|it| it.home).map(|home| home.join(STATE).join("concoord"));
+        let folders = Self::all_in(theirs.filter(|it| parent().as_ref() != Some(it)))?;
+        Ok(folders.into_iter().map(|it| Self { may_open: false, ..it }).collect())
+    }
+
+    fn all_in(parent: Option<PathBuf>) -> Result<Vec<Self>, Failure> {
+        let Some(parent) = parent.filter(|parent| parent.is_dir()) else { return Ok(Vec::new()) };
         let paths = parent.read_dir().and_then(|files| files.map(|it| Ok(it?.path())).collect());
         let paths: BTreeSet<PathBuf> = paths.map_err(|error| {
             let text = format!("{} can't be read: {error}. {OTHER_PLACES}", parent.display());
@@ -37,19 +56,32 @@ impl DefaultFolder {
     fn at(path: PathBuf) -> Option<Self> {
         let name = path.file_name()?.to_str()?;
         let (port, number) = name.split_once('-').unwrap_or((name, "1"));
-        let port = number.parse::<u32>().and(port.parse()).ok()?;
+        let port = number.parse::<u32>().and_then(|_| port.parse()).ok()?;
         let (cluster, classes) = FolderCluster::read(&path).map(|it| (it.id, it.classes)).unzip();
         let mut classes = classes.unwrap_or_default();
         classes.extend(stored_class(&path));
-        (cluster.is_some() || !classes.is_empty()).then_some(Self { path, port, cluster, classes })
+        let is_used = cluster.is_some() || !classes.is_empty();
+        is_used.then_some(Self { path, port, cluster, classes, may_open: true })
+    }
+
+    /// Returns whether no replica runs in it. A folder that was copied or set up by hand may have no lock
+    /// file.
+    pub(super) fn is_stopped(&self) -> bool {
+        is_unlocked(&self.path) || !self.path.join("lock").exists()
     }
 
     /// Returns whether its cluster was given any of these classes. A name may also be that of a module
     /// that no longer loads.
     pub(super) fn has_any(&mut self, names: &[String]) -> Result<bool, Failure> {
-        if self.cluster.is_none() && !self.knows_any(names) && is_unlocked(&self.path) {
-            let recovered = FolderCluster::recover(&self.path);
-            let recovered = recovered.map_err(|it| Failure::new(Exit::Storage, it.to_string()))?;
+        if self.may_open && self.cluster.is_none() && !self.knows_any(names) && self.is_stopped() {
+            let recovered = FolderCluster::recover(&self.path).map_err(|error| {
+                let path = self.path.display();
+                let text = format!(
+                    "{path} may have the data of this command, and can't be read: {error}. If it \
+                     belongs to other classes, it can stay as it is. {OTHER_PLACES}"
+                );
+                Failure::new(Exit::Storage, text)
+            })?;
             if let Some(FolderCluster { id, classes }) = recovered {
                 (self.cluster, self.classes) = (Some(id), classes);
             }
@@ -94,7 +126,7 @@ pub(super) fn unused(port: u16) -> Result<PathBuf, Failure> {
 fn parent() -> Option<PathBuf> {
     let candidates = [
         env::var_os("XDG_STATE_HOME").map(PathBuf::from),
-        env::home_dir().map(|home| home.join(".local/state")),
+        env::home_dir().map(|home| home.join(STATE)),
     ];
     Some(candidates.into_iter().flatten().find(|folder| folder.is_absolute())?.join("concoord"))
 }

@@ -1,6 +1,7 @@
 //! Where a replica keeps its data if it has neither `--data-dir` nor `--in-memory`.
 //!
-//! 1. It continues with the default folder that fits, so that no restart serves an empty cluster.
+//! 1. It continues with the default folder that fits, so that no restart serves an empty cluster. It
+//!    refuses to start if that folder belongs to another cluster than `-b`, or to the caller of sudo.
 //! 2. If none fits, a replica that joins does as its cluster does.
 //! 3. A replica that founds a cluster takes a new default folder. The exception is the command of the
 //!    original tutorial, which keeps its counters in memory.
@@ -9,14 +10,16 @@
 
 use std::path::{Path, PathBuf};
 
-use concoord_core::builtin::counter;
+use concoord_core::builtin::{self, counter};
 use concoord_protocol::address::Address;
 use concoord_protocol::message::StorageMode;
+use concoord_server::node::config::ReplicaConfig;
 use concoord_server::old_versions::format1;
-use concoord_server::storage::{is_unlocked, stored_class};
+use concoord_server::storage::stored_class;
 
 use super::default_folders::{self, DefaultFolder};
 use super::running_cluster::RunningCluster;
+use super::waiting::ClusterToJoin;
 use crate::exit::{Exit, Failure};
 use crate::options::address::Endpoint;
 use crate::output::note;
@@ -37,6 +40,14 @@ impl DataPlace {
             Self::Memory | Self::OnlyCounters => None,
         }
     }
+
+    /// Makes the replica use this place. `given` are the classes of `-o`.
+    pub(super) fn configure(&self, config: &mut ReplicaConfig, mut given: Vec<String>) {
+        given.retain(|class| builtin::built_in(class).is_some());
+        config.data_dir = self.folder().map(Into::into);
+        config.default_folder_for = matches!(self, Self::DefaultFolder(_)).then_some(given);
+        config.takes_only_counters = matches!(self, Self::OnlyCounters);
+    }
 }
 
 /// What the command says about the replica.
@@ -47,12 +58,10 @@ pub(super) struct Start<'a> {
     pub(super) needs_disk: bool,
     /// Whether it serves etcd's API, whose keys are no counters.
     pub(super) serves_etcd: bool,
-    /// Whether any port will do.
-    pub(super) is_port_open: bool,
-    /// The value of `-b`, if the replica can do nothing before that cluster answers.
-    pub(super) awaited: Option<&'a str>,
-    /// Whether it would create a cluster without `-b`.
-    pub(super) may_create: bool,
+    /// Whether neither an option nor `-b` names its port.
+    pub(super) may_take_any_port: bool,
+    /// The cluster of `-b`, if the replica can do nothing before that answers.
+    pub(super) awaited: Option<&'a ClusterToJoin<'a>>,
 }
 
 impl Start<'_> {
@@ -64,17 +73,30 @@ impl Start<'_> {
         endpoint: &mut Endpoint,
     ) -> Result<DataPlace, Failure> {
         let port = endpoint.listening.port();
+        // The folder of a running replica fits no start that may take any port.
+        let is_candidate = |it: &DefaultFolder| {
+            if self.may_take_any_port { it.is_stopped() } else { it.port == port }
+        };
         loop {
             let mut folders = DefaultFolder::all()?;
-            // The folder of a running replica fits no start that may take any port.
-            folders.retain(|it| if self.is_port_open { is_stopped(it) } else { it.port == port });
+            folders.retain(is_candidate);
             if let Some(folder) = self.fitting(&mut folders, cluster.as_ref())? {
                 return continue_with(folder, endpoint);
             }
+            let mut of_caller = DefaultFolder::of_sudo_caller()?;
+            of_caller.retain(is_candidate);
+            if let Some(folder) = self.fitting(&mut of_caller, cluster.as_ref())? {
+                return Err(Failure::usage(format!(
+                    "{} fits this command, but a replica under sudo uses the folders of root. Run it \
+                     without sudo, or name a data folder with --data-dir",
+                    folder.describe()
+                )));
+            }
             // Only the cluster can tell whether it writes to disk, and whether a folder is its own.
-            let is_certain = cluster.is_some() || self.needs_disk && folders.is_empty();
-            if let Some(boot) = self.awaited.filter(|_| !is_certain) {
-                cluster = Some(RunningCluster::wait_for(boot, self.may_create)?);
+            let has_folders = !folders.is_empty() || !of_caller.is_empty();
+            let is_certain = cluster.is_some() || self.needs_disk && !has_folders;
+            if let Some(awaited) = self.awaited.filter(|_| !is_certain) {
+                cluster = Some(awaited.wait(endpoint)?);
                 continue;
             }
             return Ok(match self.mode(cluster.as_ref()) {
@@ -122,9 +144,12 @@ impl Start<'_> {
                 of_classes.push(&*folder);
             }
         }
+        if let Some(cluster) = cluster.filter(|_| of_cluster.is_empty()) {
+            of_classes.iter().try_for_each(|folder| refuse_other_cluster(folder, cluster))?;
+        }
         let fitting = if of_cluster.is_empty() { of_classes } else { of_cluster };
-        if fitting.len() > 1 {
-            let has_one_port = fitting.iter().all(|it| it.port == fitting[0].port);
+        if let [first, _, ..] = fitting.as_slice() {
+            let has_one_port = fitting.iter().all(|it| it.port == first.port);
             let option = if has_one_port { "it with --data-dir" } else { "its port with -p" };
             let list = Vec::from_iter(fitting.iter().map(|it| it.describe())).join(", ");
             return Err(Failure::usage(format!(
@@ -135,9 +160,15 @@ impl Start<'_> {
     }
 }
 
-/// A folder that was copied or set up by hand may have no lock file.
-fn is_stopped(folder: &DefaultFolder) -> bool {
-    is_unlocked(&folder.path) || !folder.path.join("lock").exists()
+fn refuse_other_cluster(folder: &DefaultFolder, cluster: &RunningCluster) -> Result<(), Failure> {
+    let Some(other) = folder.cluster.filter(|id| *id != cluster.id) else { return Ok(()) };
+    Err(Failure::usage(format!(
+        "{} has the data of cluster {other}, but -b answers for cluster {}. To join that one, move \
+         the folder away, or name another with --data-dir. To continue with the folder's data, name \
+         the replicas of its cluster with -b",
+        folder.describe(),
+        cluster.id
+    )))
 }
 
 fn continue_with(folder: &DefaultFolder, endpoint: &mut Endpoint) -> Result<DataPlace, Failure> {
@@ -155,12 +186,10 @@ fn continue_with(folder: &DefaultFolder, endpoint: &mut Endpoint) -> Result<Data
 }
 
 /// Refuses data of format 1, and any replica in the folder that `-w` meant at that time.
-pub(super) fn refuse_format1(
-    folder: &Path,
-    is_default: bool,
-    address: &Address,
-) -> Result<(), Failure> {
-    let is_new_default = is_default && stored_class(folder).is_none();
+pub(super) fn refuse_format1(place: &DataPlace, address: &Address) -> Result<(), Failure> {
+    let Some(folder) = place.folder() else { return Ok(()) };
+    let is_new_default =
+        matches!(place, DataPlace::DefaultFolder(_)) && stored_class(folder).is_none();
     let old = address.as_ip().filter(|_| is_new_default);
     let old = old.map(|it| PathBuf::from(format!("concoord-{}-{}", it.ip(), it.port())));
     let refused = old.as_deref().into_iter().chain([folder]).try_for_each(format1::refuse_folder);

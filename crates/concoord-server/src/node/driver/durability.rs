@@ -113,7 +113,7 @@ impl Disk {
     pub(super) fn describe(&self, replica: &Replica, config: &ReplicaConfig) {
         if self.storage.is_none() {
             let limit = if config.takes_only_counters {
-                ". It takes nothing but counters without -w or --in-memory"
+                ". It takes only counters. For other objects, use -w or --in-memory"
             } else {
                 ""
             };

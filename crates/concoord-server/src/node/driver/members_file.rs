@@ -10,8 +10,9 @@
 //! other 10.0.0.3:14000        any other member
 //! ```
 //!
-//! The name of the file depends on the address, the first class and the data folder. A command in which
-//! one of them differs is meant for another cluster.
+//! The name of the file depends on the address, the first class, and the option that says where the data
+//! is. A command in which one of them differs is meant for another cluster. A default folder is no part
+//! of the name, since the same command may get another one after a loss of its data.
 
 use std::fmt::Write;
 use std::os::unix::ffi::OsStrExt;
@@ -40,8 +41,12 @@ impl MembersFile {
         let data_folder = config.data_dir.as_ref().and_then(|it| absolute(it).ok());
         // Without a slash at the end.
         let data_folder = data_folder.map(|it| it.components().collect::<PathBuf>());
-        let folder = data_folder.as_ref().map_or(&[][..], |it| it.as_os_str().as_bytes());
-        let hash = crc32c::crc32c(&[config.object.class.as_bytes(), folder].concat());
+        let place: &[u8] = match &data_folder {
+            _ if config.default_folder_for.is_some() || config.takes_only_counters => b"",
+            Some(folder) => folder.as_os_str().as_bytes(),
+            None => b"memory",
+        };
+        let hash = crc32c::crc32c(&[config.object.class.as_bytes(), place].concat());
         let name = format!("{}-{hash:08x}", config.advertise).replace([':', '[', ']'], "-");
         Self {
             file: SideFile::new(&config.key_file, "members", &name),
@@ -96,7 +101,8 @@ impl MembersFile {
     pub(super) fn fresh_start(&self) -> String {
         let folder = self.data_folder.as_ref().map(|it| format!("{} and ", shell_word(it)));
         format!(
-            "To give up the cluster's data and start afresh, stop all its replicas, and delete {}{}",
+            "To give up the cluster's data and start afresh, stop all its replicas, and delete the data \
+             folder on each replica that has one. On this one, delete {}{}",
             folder.unwrap_or_default(),
             shell_word(self.file.path())
         )
