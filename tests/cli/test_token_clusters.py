@@ -132,7 +132,8 @@ def test_token_follows_its_data_through_restores_joins_restarts_and_force_solo(
 
     other.kill(0)
     other.kill(1)
-    other.output("force-solo", "--yes", "-b", other.addresses[2])
+    # The command is refused until the replica has noticed that it has no majority.
+    other.until(lambda: other.run("force-solo", "--yes", "-b", other.addresses[2]).returncode == 0)
     assert [opens(token, other, 2) for token in (first, second)] == [True, True]
 
     with with_default_key(tmp_path_factory.mktemp("third")) as third:
