@@ -73,7 +73,8 @@ class Stored(Cluster):
         for data in self.folder.glob("[012]"):
             shutil.rmtree(data)
         self.addresses.clear()
-        self.restore(self.folder / source, None, self.folder, *KEEP_SESSIONS, *options)
+        options = *KEEP_SESSIONS, "--no-pause-jobs", *options
+        self.restore(self.folder / source, None, self.folder, *options)
 
     def await_raised_version(self) -> None:
         self.until(lambda: self.status()["version"] == VERSION)
