@@ -185,17 +185,17 @@ def test_secret_types_are_masked_in_recorded_calls(cluster, db, name: str) -> No
     assert (lines.count(MASK) >= 5, PASSWORD in lines) == (True, False)
 
 
-def test_json_arguments_that_become_secrets_are_not_recorded(db, url) -> None:
+def test_arguments_that_may_become_secrets_are_not_recorded(db, url) -> None:
     api = Api(url, token("--call=*"))
     ring = {"keys": [{"owner": "ada", "key": PASSWORD}]}
     with contextlib.closing(watch(db, Desk, "json")) as changes:
         assert api.ask("POST", "call/Desk/log_in?name=json", ["ada", PASSWORD]) is None
         assert api.ask("POST", "call/Desk/hang_up?name=json", [ring]) is None
         api.ask("POST", "call/Desk/echo?name=json", [1])
-        db.get(Desk, "json").log_in("ada", pydantic.SecretStr(PASSWORD))
+        db.get(Desk, "json").log_in("ada", PASSWORD)
         watched = [args for _, args, _ in itertools.islice(changes, 4)]
     recorded = [args for _, args, _ in calls(db, Desk, "json")]
-    assert watched == recorded == [(), (), (1,), ("ada", MASK)]
+    assert watched == recorded == [(), (), (1,), ()]
 
 
 @pytest.mark.parametrize(("right", "args"), [("read", ()), ("call", ()), ("admin", (1,))])

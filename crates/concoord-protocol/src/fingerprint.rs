@@ -18,9 +18,7 @@ use std::ops::Bound;
 use serde::{Deserialize, Serialize};
 
 use crate::facet::name_in_python;
-use crate::json_mark;
 use crate::limits::FINGERPRINT_BYTES_MAX;
-use crate::operation::Operation;
 use crate::package_rule::PackageRule;
 
 /// The name of the entry for the [`PackageRule`]. The exact rule has none, as in release 2.0.
@@ -106,18 +104,14 @@ impl Fingerprint {
 
     /// Returns whether the history and watches may show the values of a call of a hosted class.
     ///
-    /// In JSON and in an edit, a secret is a plain text. So such a call is not recorded if its
-    /// arguments may become secret types.
+    /// A caller may pass a plain text for a secret type. So a call is not recorded if its arguments may
+    /// become such types.
     #[must_use]
-    pub fn is_recorded(&self, class: &str, method: &str, arguments: &[u8]) -> bool {
-        let marks = || self.marks(RECORDED, class);
-        let has_plain_secrets = || {
-            marks().any(|word| word.strip_prefix(WITH_SECRETS) == Some(name_in_python(method)))
-                && (method == Operation::Edit.method() || json_mark::is_marked(arguments))
-        };
-        marks().any(|word| word == ALL || word == name_in_python(method))
+    pub fn is_recorded(&self, class: &str, method: &str) -> bool {
+        let (marks, name) = (|| self.marks(RECORDED, class), name_in_python(method));
+        marks().any(|word| word == ALL || word == name)
             && !self.is_unrecorded(class, method)
-            && !has_plain_secrets()
+            && !marks().any(|word| word.strip_prefix(WITH_SECRETS) == Some(name))
     }
 
     /// Returns the words of the entry whose name consists of `prefix` and `class`. Each hosted call
@@ -304,16 +298,11 @@ mod tests {
         let marks = Fingerprint::new(entries.into()).unwrap();
         let recorded = |class| {
             let all = ["pay", "exempt", "log_in"].into_iter();
-            all.filter(|method| marks.is_recorded(class, method, &[])).collect::<Vec<_>>()
+            all.filter(|method| marks.is_recorded(class, method)).collect::<Vec<_>>()
         };
-        assert_eq!(recorded("a.All"), ["pay", "log_in"]);
+        assert_eq!(recorded("a.All"), ["pay"]);
         assert_eq!(recorded("a.Al"), ["pay"]);
         assert_eq!(recorded("a.A"), [""; 0]);
-        let mut json = crate::value::Arguments::default();
-        json_mark::JsonMark::default().add_to(&mut json);
-        let json = json.encode().unwrap();
-        assert!(marks.is_recorded("a.All", "pay", &json));
-        assert!(!marks.is_recorded("a.All", "log_in", &json));
         assert!(marks.differing(&of(&[])).is_empty() && !marks.has_same_marks(&of(&[])));
     }
 

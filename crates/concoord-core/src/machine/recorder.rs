@@ -182,7 +182,7 @@ impl Recorder {
                     && call.method != Operation::Restore.method()
                 {
                     let marks = &state.catalog.code.fingerprint;
-                    act.arguments = if marks.is_recorded(act.class, &call.method, &call.arguments) {
+                    act.arguments = if marks.is_recorded(act.class, &call.method) {
                         Kept::of(&call.arguments, &mut space)
                     } else {
                         Kept::Hidden

@@ -116,9 +116,7 @@ pub(super) fn without_secrets(state: &State, class: &str, call: &Call) -> Call {
         (!hides_from_watchers(state, class, &call.method)).then(|| call.arguments.clone())
     } else {
         let is_recorded = call.method != Operation::Edit.method()
-            && state
-                .marks_for(class)
-                .all(|(marks, class)| marks.is_recorded(class, &call.method, &call.arguments));
+            && state.marks_for(class).all(|(marks, class)| marks.is_recorded(class, &call.method));
         let masked = is_recorded.then(|| secrets::masked(&call.arguments)).flatten();
         masked.map(|it| it.into_owned().into())
     };

@@ -83,10 +83,9 @@ impl StepNotes {
             Some(outer) if is_inner => *outer,
             Some(_) | None => Open::default(),
         };
-        let Noted { class, method, arguments, .. } = &noted;
-        let arguments = arguments.as_deref().unwrap_or_default();
+        let Noted { class, method, .. } = &noted;
         let hides_inner = outer.hides_inner || self.marks.is_unrecorded(class, method);
-        let is_hidden = hides_inner || !self.marks.is_recorded(class, method, arguments);
+        let is_hidden = hides_inner || !self.marks.is_recorded(class, method);
         noted.caller = noted.caller.or(outer.caller);
         let depth = u8::try_from(self.open.len()).unwrap_or(u8::MAX);
         self.open.push(Open {
@@ -245,9 +244,8 @@ impl Notes {
             let own = Open {
                 at: notes.all.len(),
                 caller: call.map(|call| call.id),
-                is_hidden: !call.is_some_and(|it| {
-                    notes.marks.is_recorded(&it.object.class, &it.method, &it.arguments)
-                }),
+                is_hidden: !call
+                    .is_some_and(|it| notes.marks.is_recorded(&it.object.class, &it.method)),
                 hides_inner: call
                     .is_some_and(|it| notes.marks.is_unrecorded(&it.object.class, &it.method)),
                 ..Open::default()

@@ -1,7 +1,7 @@
-"""Finds the methods whose JSON arguments may become secret types, such as `SecretStr`.
+"""Finds the methods whose arguments may become secret types, such as `SecretStr`.
 
-In JSON, a secret is an ordinary text, which the history could not mask. So it keeps no values of a
-call with JSON arguments if an annotation of the method's parameters contains a secret type.
+A caller may send a secret as an ordinary text, as JSON always does, and the history could not mask
+that. So it keeps no values of a call if an annotation of the method's parameters has a secret type.
 """
 
 from __future__ import annotations
