@@ -93,7 +93,7 @@ impl Snapshot {
         let former = CapturedState::decode(&replaced.state, "")?.state;
         let mut captured = CapturedState::decode(&self.state, "")?;
         let state = &mut captured.state;
-        state.revocations = former.revocations;
+        state.add_revocations(former.revocations);
         state.ancestors.extend(former.ancestors);
         state.view.recovery_epoch = state.view.recovery_epoch.max(former.view.recovery_epoch);
         let session_epochs = &mut state.restores.session_epochs;

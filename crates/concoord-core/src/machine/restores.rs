@@ -323,8 +323,10 @@ impl State {
         let source = std::mem::replace(&mut self.view, old.view).cluster;
         if self.has_ancestors() {
             self.ancestors.extend(old.ancestors.into_iter().chain([source]));
+        } else {
+            self.revocations.clear();
         }
-        self.revocations = old.revocations;
+        self.add_revocations(old.revocations);
         self.erasures = old.erasures;
         self.salt = old.salt;
     }

@@ -259,6 +259,15 @@ impl State {
         self.view.version >= Version::V6
     }
 
+    /// Adds the revocations of another state. After a restore, the tokens of both clusters open this
+    /// one, so the revocations of both must hold.
+    pub(super) fn add_revocations(&mut self, others: BTreeMap<String, u64>) {
+        for (name, until_ms) in others {
+            let own = self.revocations.entry(name).or_default();
+            *own = until_ms.max(*own);
+        }
+    }
+
     /// Whether the cluster version stores [`State::ancestors`]. Otherwise the set must be empty, so that
     /// a replica has the same one after it has loaded a snapshot.
     pub(super) fn has_ancestors(&self) -> bool {
