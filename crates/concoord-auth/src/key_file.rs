@@ -122,7 +122,7 @@ impl KeyStore {
         }
         *self = Self::load(&self.path).inspect_err(|error| {
             // An error of the system, such as too many open files, may pass by itself.
-            if !matches!(&error.problem, Problem::Io(error) if error.raw_os_error().is_some()) {
+            if !matches!(&*error.problem, Problem::Io(error) if error.raw_os_error().is_some()) {
                 self.version = found;
             }
         })?;
@@ -377,7 +377,7 @@ pub(crate) fn owner_in(folder: &Path, user: &User) -> io::Result<(Option<u32>, O
 #[error("{}: {problem}", path.display())]
 pub struct KeyFileError {
     path: PathBuf,
-    problem: Problem,
+    problem: Box<Problem>,
 }
 
 impl KeyFileError {
@@ -390,7 +390,7 @@ impl KeyFileError {
     /// Returns whether there is no such file.
     #[must_use]
     pub const fn is_missing(&self) -> bool {
-        matches!(self.problem, Problem::Missing)
+        matches!(*self.problem, Problem::Missing)
     }
 }
 
@@ -443,7 +443,7 @@ impl Problem {
     fn of(self, path: &Path) -> KeyFileError {
         let is_secret = contains_secret(&path.to_string_lossy());
         let path = if is_secret { Path::new("(a key or token instead of a path)") } else { path };
-        KeyFileError { path: path.into(), problem: self }
+        KeyFileError { path: path.into(), problem: Box::new(self) }
     }
 }
 

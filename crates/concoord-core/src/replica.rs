@@ -267,7 +267,7 @@ impl Replica {
             }
             Request::Disk => self.actions.answer(connection, Answer::Disk(self.disk_status())),
             Request::Storage => {
-                self.actions.answer(connection, Answer::Storage(self.storage_mode()))
+                self.actions.answer(connection, Answer::Storage(self.storage_mode()));
             }
             Request::Differences => {
                 self.actions.answer(connection, Answer::Differences(Ok(self.differences())));

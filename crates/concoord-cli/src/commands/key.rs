@@ -56,7 +56,7 @@ pub(crate) enum Command {
     ///
     /// The token opens one cluster, and those that restore its backups. If no cluster on this host uses
     /// the key file, and there is no -b, the token opens each cluster that has the key.
-    Client(NewToken),
+    Client(Box<NewToken>),
     /// Make a running cluster refuse all existing tokens with a name
     Revoke {
         /// The name that was given to `concoord key client`
@@ -235,8 +235,12 @@ fn create_token(options: &NewToken) -> Result<(), Failure> {
         }
         None => drop(say(token.to_text().as_str())),
     }
-    if cluster.is_none() {
-        note("This token opens each cluster that has the key. To limit it to one, add -b.");
+    match target.place {
+        Some(place) => note(format!("This token opens only the cluster at {place}.")),
+        None if boot.is_none() => {
+            note("This token opens each cluster that has the key. To limit it to one, add -b.");
+        }
+        None => {}
     }
     Ok(())
 }

@@ -8,7 +8,6 @@ use clap::{Arg, ArgMatches};
 use concoord_protocol::message::CacheLimit;
 
 use super::*;
-use crate::options::units::Retention;
 
 /// Returns each option that takes a value, with a name for messages.
 fn options() -> Vec<(String, Arg)> {
@@ -62,14 +61,23 @@ fn each_duration_takes_units_and_a_plain_number_is_seconds() {
         assert_eq!(value_name(option), "DURATION", "{name}");
         let seconds = |text| {
             let whole = value::<u32>(option, text).map(f64::from);
-            let kept = value::<Retention>(option, text).map(|it| it.time);
-            whole.or_else(|| Some(kept.or_else(|| value(option, text))?.as_secs_f64()))
+            whole.or_else(|| Some(value::<Duration>(option, text)?.as_secs_f64()))
         };
-        for text in ["5400", "5400s", "90m", "1h30m", "1.5h", "5400000ms", " 5400\r"] {
+        for text in ["5400s", "1h30m", "1.5h", "5400000ms", " 5400s\r"] {
             assert_eq!(seconds(text), Some(5400.0), "{name} {text}");
         }
+        // An option that deletes old data refuses what may mean days or months.
+        let unless_kept = |seconds| (!name.contains("-keep")).then_some(seconds);
+        for text in ["5400", "90m", " 5400\r"] {
+            assert_eq!(seconds(text), unless_kept(5400.0), "{name} {text}");
+        }
         let fraction = (!has_type::<u32>(option)).then_some(0.5);
-        assert_eq!([seconds("0.5"), seconds("5e-1"), seconds("500ms")], [fraction; 3], "{name}");
+        assert_eq!(
+            [seconds("0.5"), seconds("5e-1")],
+            [fraction.and_then(unless_kept); 2],
+            "{name}"
+        );
+        assert_eq!(seconds("500ms"), fraction, "{name}");
         let zero = option
             .get_help()
             .is_some_and(|it| {

@@ -526,6 +526,22 @@ impl World {
         self.check_node(node);
     }
 
+    fn rejoin(
+        &mut self,
+        node: usize,
+        mut rejoin: concoord_core::replica::Rejoin,
+        reason: &impl std::fmt::Debug,
+    ) {
+        self.trace(node, || format!("restart {rejoin:?} {reason:?}"));
+        self.break_streams(node);
+        self.close_connections(node, End::Killed);
+        self.nodes[node].disk.discard(rejoin.addresses.clone());
+        if rejoin.addresses.is_empty() {
+            rejoin.addresses.clone_from(&self.nodes[node].bootstrap);
+        }
+        self.start_incarnation(node, rejoin);
+    }
+
     fn perform(&mut self, node: usize, action: Action) {
         match action {
             Action::Answer(connection, answer) => self.answer(connection, answer),
@@ -548,16 +564,7 @@ impl World {
                 self.close_connections(node, End::Killed);
                 self.report_death(node);
             }
-            Action::Restart(mut rejoin, reason) => {
-                self.trace(node, || format!("restart {rejoin:?} {reason:?}"));
-                self.break_streams(node);
-                self.close_connections(node, End::Killed);
-                self.nodes[node].disk.discard(rejoin.addresses.clone());
-                if rejoin.addresses.is_empty() {
-                    rejoin.addresses.clone_from(&self.nodes[node].bootstrap);
-                }
-                self.start_incarnation(node, rejoin);
-            }
+            Action::Restart(rejoin, reason) => self.rejoin(node, rejoin, &reason),
             Action::Drain(connection) => {
                 self.record("replies delayed");
                 let (incarnation, when) =

@@ -31,7 +31,6 @@ use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 
 use self::cluster_note::ClusterNote;
 pub(super) use self::durability::Disk;
-use self::erasing::ERASING_TIMEOUT;
 use self::members_file::MembersFile;
 use self::own_note::OwnNote;
 use self::ticks::Ticks;
@@ -271,11 +270,7 @@ impl Driver {
                 () = &mut shutdown, if !leaving => {
                     leaving = true;
                     leave_timeout.set(tokio::time::sleep(self.leave_timeout()));
-                    if self.closes_after_erasure() {
-                        erasing_until = Some(Instant::now() + ERASING_TIMEOUT);
-                    } else {
-                        self.inbox.post(Event::Leave);
-                    }
+                    erasing_until = self.begin_stop();
                 }
                 () = &mut leave_timeout, if leaving => {
                     let reason = if self.replica.borrow().serves_folder() {
@@ -294,41 +289,50 @@ impl Driver {
             self.workers.advance();
             timer_deadline = self.turn(&mut events, &mut actions);
             maybe_abort("driver::turn");
-            let mut end = None;
-            for action in actions.drain(..) {
-                if matches!(action, Action::Persist(_) | Action::Save(_)) {
-                    storage_actions.push(action);
-                } else {
-                    end = self.perform(action, disk, serving).or(end);
-                }
-            }
-            // Start the slowest path first: messages to peers, whose disks must persist them, then
-            // this disk. Answers to clients go last. They depend on neither: the core returns an
-            // answer only after what it depends on is persisted.
-            self.peers.flush();
-            for action in storage_actions.drain(..) {
-                end = self.perform(action, disk, serving).or(end);
-            }
-            // An operator who learns that a class has a new name may restart with that name at once.
-            if let Some(note) = &mut self.cluster_note {
-                note.follow(&self.replica.borrow());
-            }
-            self.clients.flush();
-            // A client may wait for one of the steps.
-            if !self.clients.is_empty() || self.replica.borrow().leads() {
-                self.send_batch();
-            }
+            let end = self.perform_all((&mut actions, &mut storage_actions), disk, serving);
             if let Some(end) = end {
                 return end;
             }
-            if erasing_until.take_if(|until| self.has_ended_erasing(*until)).is_some() {
-                self.inbox.post(Event::Leave);
-            }
+            self.stop_after_erasing(&mut erasing_until);
             if may_sleep && let Some(until) = self.replica.borrow().idle_until() {
                 ticks.stop();
                 timer_deadline = Some(self.started + until);
             }
         }
+    }
+
+    /// Performs the actions of a turn. `storage_actions` is an empty buffer.
+    fn perform_all(
+        &mut self,
+        (actions, storage_actions): (&mut Vec<Action>, &mut Vec<Action>),
+        disk: &mut Disk,
+        serving: &mut Option<impl FnOnce()>,
+    ) -> Option<End> {
+        let mut end = None;
+        for action in actions.drain(..) {
+            if matches!(action, Action::Persist(_) | Action::Save(_)) {
+                storage_actions.push(action);
+            } else {
+                end = self.perform(action, disk, serving).or(end);
+            }
+        }
+        // Start the slowest path first: messages to peers, whose disks must persist them, then
+        // this disk. Answers to clients go last. They depend on neither: the core returns an
+        // answer only after what it depends on is persisted.
+        self.peers.flush();
+        for action in storage_actions.drain(..) {
+            end = self.perform(action, disk, serving).or(end);
+        }
+        // An operator who learns that a class has a new name may restart with that name at once.
+        if let Some(note) = &mut self.cluster_note {
+            note.follow(&self.replica.borrow());
+        }
+        self.clients.flush();
+        // A client may wait for one of the steps.
+        if !self.clients.is_empty() || self.replica.borrow().leads() {
+            self.send_batch();
+        }
+        end
     }
 
     /// Does the periodic work of the driver, and passes that many ticks to the replica.

@@ -79,7 +79,7 @@ fn folder_that_another_user_has_planted_is_refused() {
     KeyStore::load_or_create(&path).unwrap();
     fs::set_permissions(&shared, Permissions::from_mode(0o1777)).unwrap();
     chown(shared.path().join(".config"), Some(ANN), None).unwrap();
-    assert!(matches!(KeyStore::load(&path).unwrap_err().problem, Problem::Foreign));
+    assert!(matches!(*KeyStore::load(&path).unwrap_err().problem, Problem::Foreign));
     let ann = User { uid: ANN, ..User::current() };
     assert!(read(&path, &ann).is_ok(), "ann called sudo");
 }
@@ -135,7 +135,7 @@ fn key_is_replaced_in_three_steps_and_comments_stay() {
     assert_eq!(text, format!("{HEADER}{}\n", *new.to_text()));
 
     let error = KeyStore::remove(&path, &new.public().id()).unwrap_err();
-    assert!(matches!(error.problem, Problem::Empty));
+    assert!(matches!(*error.problem, Problem::Empty));
     assert_eq!(fs::read_to_string(&path).unwrap(), text);
 }
 
@@ -227,14 +227,14 @@ fn keys_and_tokens_are_read_however_they_were_saved() {
     for bytes in saved_forms(&key.to_text()) {
         assert_eq!(read_key(&bytes[..], "input").unwrap(), key);
         fs::write(&path, bytes).unwrap();
-        assert!(matches!(write_token(&path, &web).unwrap_err().problem, Problem::HasKeys));
+        assert!(matches!(*write_token(&path, &web).unwrap_err().problem, Problem::HasKeys));
         KeyStore::add(&path, &ClusterKey::generate(), Place::Last).unwrap();
         assert_eq!(KeyStore::load(&path).unwrap().ring().primary(), &key);
     }
     for bytes in saved_forms(&web.to_text()) {
         fs::write(&path, bytes).unwrap();
         assert_eq!(read_token(&path).unwrap(), web);
-        assert!(matches!(KeyStore::load(&path).unwrap_err().problem, Problem::HasToken));
+        assert!(matches!(*KeyStore::load(&path).unwrap_err().problem, Problem::HasToken));
     }
 }
 

@@ -17,6 +17,8 @@ pub(super) struct TokenTarget {
     /// `None` if no cluster uses the key file yet.
     pub(super) cluster: Option<ClusterId>,
     pub(super) key_file: PathBuf,
+    /// Where the cluster is, if the user has not named it.
+    pub(super) place: Option<String>,
 }
 
 impl TokenTarget {
@@ -29,10 +31,11 @@ impl TokenTarget {
             Failure::failed(format!("can't read which clusters use {file} ({error}): {advice}"))
         })?;
         match &notes[..] {
-            [] => Ok(Self { cluster: None, key_file }),
+            [] => Ok(Self { cluster: None, key_file, place: None }),
             [only] => Ok(Self {
                 cluster: Some(ClusterId(only.cluster)),
                 key_file: only.signer.clone().unwrap_or(key_file),
+                place: Some(describe(only)),
             }),
             several => {
                 let mut listed = Vec::from_iter(several.iter().take(LISTED_MAX).map(describe));
@@ -58,7 +61,7 @@ impl TokenTarget {
         let key_file = signer.unwrap_or(key_file);
         // A local replica answers its user without a key. So check that it has this one.
         ask(&with_key(&options.bootstrap(), &key_file))?;
-        Ok(Self { cluster: Some(cluster), key_file })
+        Ok(Self { cluster: Some(cluster), key_file, place: None })
     }
 }
 

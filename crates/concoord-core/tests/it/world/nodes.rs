@@ -123,10 +123,9 @@ impl World {
         slot.id = id;
         slot.incarnation += 1;
         (slot.was_asked_to_stop, slot.stopped) = (false, None);
-        slot.served = false;
         slot.waiting.clear();
         // The new process is not paused.
-        slot.paused_until = 0;
+        (slot.served, slot.paused_until) = (false, 0);
         let incarnation = slot.incarnation;
         let first = self.now + self.random.below(TICK);
         self.schedule(first, SimEvent::Tick(node, incarnation));

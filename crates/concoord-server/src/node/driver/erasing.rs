@@ -5,13 +5,14 @@
 
 use std::time::{Duration, Instant};
 
+use concoord_core::replica::Event;
 use tokio::task::spawn_blocking;
 
 use super::Driver;
 
 /// How long the worker's background work may delay the close, and then that of the store. A timer
 /// that keeps setting itself looks like such work.
-pub(super) const ERASING_TIMEOUT: Duration = Duration::from_secs(10);
+const ERASING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The worker pauses for less than this between two steps of its background work.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
@@ -21,9 +22,21 @@ impl Driver {
         self.has_erased && self.replica.borrow().serves_folder()
     }
 
-    /// Whether the last checkpoint may begin.
-    pub(super) fn has_ended_erasing(&self, until: Instant) -> bool {
-        Instant::now() >= until || !self.replica.borrow().has_work_within(PAUSE_MAX)
+    /// Begins to stop. Returns until when the replica first goes on with its erasures, if it does.
+    pub(super) fn begin_stop(&self) -> Option<Instant> {
+        if self.closes_after_erasure() {
+            return Some(Instant::now() + ERASING_TIMEOUT);
+        }
+        self.inbox.post(Event::Leave);
+        None
+    }
+
+    /// Goes on with the stop once the erasures have ended, or their time is over.
+    pub(super) fn stop_after_erasing(&self, until: &mut Option<Instant>) {
+        let is_idle = || !self.replica.borrow().has_work_within(PAUSE_MAX);
+        if until.take_if(|until| Instant::now() >= *until || is_idle()).is_some() {
+            self.inbox.post(Event::Leave);
+        }
     }
 
     /// Overwrites the deleted records that the store still has. After an error, the next start does.

@@ -43,7 +43,7 @@ use crate::node::run_error::RunError;
 use crate::node::test_clock::TestClock;
 use crate::observe::metrics::Metrics;
 use crate::storage::{
-    BackupEraser, StoreThread, shell_word, stored_class, was_rebuilt, was_replaced,
+    BackupEraser, Storage, StoreThread, shell_word, stored_class, was_rebuilt, was_replaced,
 };
 use crate::task::Task;
 
@@ -53,31 +53,18 @@ impl Driver {
         config: &ReplicaConfig,
         disk: &mut Disk,
         members_file: &MembersFile,
-        Rejoin { addresses: mut bootstrap, cluster: rejoins }: Rejoin,
+        rejoin: Rejoin,
         backup: Option<Backup>,
     ) -> Result<Self, RunError> {
         let process = own_process().filter(|_| !config.hides_process);
         // The tasks that start here post events, which the first turn handles.
         let inbox = Inbox::default();
-        let has_cluster = backup.is_none() && knows_cluster(config, &bootstrap);
+        let has_cluster = backup.is_none() && knows_cluster(config, &rejoin.addresses);
         let is_first = disk.storage.is_none();
-        let Loaded { hosting, worker, local_code, recovered, restored, history, store } =
-            Loaded::open(config, disk, backup, has_cluster, &inbox).await?;
-        if let (Some(storage), None) = (&disk.storage, &recovered) {
-            // If this replica has discarded its state, it must join its cluster again, not create another.
-            bootstrap.extend_from_slice(storage.rejoin());
-        }
-        if must_join_founders(config, &hosting) {
-            bootstrap.extend_from_slice(&config.founders);
-        }
+        let loaded = Loaded::open(config, disk, backup, has_cluster, &inbox).await?;
         let member = Member { process: process.clone(), ..own_member(endpoint, config, disk)? };
-        let core = Config { keeps_history: history.is_some(), ..core_config(config, member)? };
-        let is_empty = recovered.is_none() && restored.is_none();
-        let only_joins = !bootstrap.is_empty() || config.join_names.is_some();
-        let asks_members = is_empty && !only_joins && config.notes_members;
-        let former_members = if asks_members { members_file.read()? } else { None };
-        let fresh_start = members_file.fresh_start();
-        let core = Config { bootstrap, rejoins, former_members, fresh_start, ..core };
+        let core = loaded.core_config(config, member, (disk, members_file), rejoin)?;
+        let Loaded { hosting, worker, local_code, recovered, restored, history, store } = loaded;
         let replica = match restored {
             Some(restored) => restored_replica(core, hosting, restored),
             None => create_replica(core, hosting, recovered, config.join_names.is_some())?,
@@ -91,10 +78,9 @@ impl Driver {
         }
 
         let monitor = open_monitor(disk, &inbox)?;
-        let (spec, shared) = (config.object.worker.clone(), store.shared.clone());
         let replica = Rc::new(RefCell::new(replica));
-        let backups =
-            disk.storage.as_ref().map(|it| BackupEraser::new(it.path(), &config.key_file));
+        let folder = disk.storage.as_ref().map(Storage::path);
+        let backups = folder.map(|it| BackupEraser::new(it, &config.key_file));
         let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone(), backups.clone());
         let archiver = start_archiver(config, endpoint, &store)?;
         let metrics =
@@ -108,11 +94,7 @@ impl Driver {
         let fencing = config.fence.clone().map(fence);
         let names = config.join_names.clone();
         let lookup = names.map(|names| Task::spawn(look_up(names, handle, inbox.clone())));
-        let mut workers =
-            WorkerSwitch::new(spec, shared, inbox.clone(), worker, Rc::clone(&monitor));
-        if config.stays_alone {
-            workers.keep_rehearsed_processes();
-        }
+        let workers = worker_switch(config, &store, &inbox, worker, &monitor);
         Ok(Self {
             replica,
             clients,
@@ -158,6 +140,34 @@ struct Loaded {
 }
 
 impl Loaded {
+    /// Returns the configuration of the core, which says whom a replica without data must ask.
+    fn core_config(
+        &self,
+        config: &ReplicaConfig,
+        member: Member,
+        (disk, members_file): (&Disk, &MembersFile),
+        Rejoin { addresses: mut bootstrap, cluster: rejoins }: Rejoin,
+    ) -> Result<Config, RunError> {
+        if let (Some(storage), None) = (&disk.storage, &self.recovered) {
+            // If this replica has discarded its state, it must join its cluster again, not create another.
+            bootstrap.extend_from_slice(storage.rejoin());
+        }
+        if must_join_founders(config, &self.hosting) {
+            bootstrap.extend_from_slice(&config.founders);
+        }
+        let is_empty = self.recovered.is_none() && self.restored.is_none();
+        let only_joins = !bootstrap.is_empty() || config.join_names.is_some();
+        let asks_members = is_empty && !only_joins && config.notes_members;
+        Ok(Config {
+            keeps_history: self.history.is_some(),
+            bootstrap,
+            rejoins,
+            former_members: if asks_members { members_file.read()? } else { None },
+            fresh_start: members_file.fresh_start(),
+            ..core_config(config, member)?
+        })
+    }
+
     /// Loads the classes, opens the data folder, and imports the backup if there is one.
     async fn open(
         config: &ReplicaConfig,
@@ -209,6 +219,21 @@ fn refuse_emptied_folder(config: &ReplicaConfig) -> Result<(), RunError> {
          restore BACKUP -b {}`",
         shell_word(folder)
     )))
+}
+
+fn worker_switch(
+    config: &ReplicaConfig,
+    store: &StoreThread,
+    inbox: &Inbox,
+    worker: Option<Worker>,
+    monitor: &Rc<Monitor>,
+) -> WorkerSwitch {
+    let (spec, shared) = (config.object.worker.clone(), store.shared.clone());
+    let mut workers = WorkerSwitch::new(spec, shared, inbox.clone(), worker, Rc::clone(monitor));
+    if config.stays_alone {
+        workers.keep_rehearsed_processes();
+    }
+    workers
 }
 
 fn open_monitor(disk: &Disk, inbox: &Inbox) -> io::Result<Rc<Monitor>> {

@@ -162,10 +162,8 @@ fn lower_count(header: &[u8], removed: u32) -> Option<Vec<u8>> {
         _ => return None,
     };
     let stored = rest.get_mut(..width)?;
-    let mut count = [0; 4];
-    count[..width].copy_from_slice(stored);
-    let count = u32::from_le_bytes(count).checked_sub(removed)?;
-    stored.copy_from_slice(&count.to_le_bytes()[..width]);
+    let count = stored.iter().rfold(0, |count, byte| count << 8 | u32::from(*byte));
+    stored.copy_from_slice(count.checked_sub(removed)?.to_le_bytes().get(..width)?);
     Some(header)
 }
 
