@@ -65,7 +65,9 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
         may_replace: options.replace,
         is_dry_run: options.dry_run,
         is_trusted: options.trust,
-        jobs: options.jobs.for_source(&options.source, options.folder.last_checkpoint),
+        jobs: options
+            .jobs
+            .for_source(&options.source, options.replace || options.folder.last_checkpoint),
         is_by_position: options.by_position,
         installed,
     };

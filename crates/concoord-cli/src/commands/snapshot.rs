@@ -119,7 +119,7 @@ pub(crate) fn run(command: &Command, installed: Option<PathBuf>) -> Result<(), F
             let backup =
                 Backup { metadata, snapshot, tables, fields, classes_without_code, replace };
             let mut restoring = restoring.clone();
-            restoring.jobs = restoring.jobs.for_source(file, false);
+            restoring.jobs = restoring.jobs.for_source(file, replace);
             replica::run(options, installed, Some((backup, restoring)))
         }
         Command::Show(Show { file, at, key, json }) => {

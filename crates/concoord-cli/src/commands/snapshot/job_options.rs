@@ -24,13 +24,14 @@ pub(crate) struct JobOptions {
 
 impl JobOptions {
     /// Returns the options for that source. A closed folder has the latest state of its jobs, so moving its
-    /// data repeats none. That does not apply if the restore `lacks_calls`, or to a copy that a folder keeps.
-    pub(crate) fn for_source(self, source: &Path, lacks_calls: bool) -> Self {
+    /// data repeats none. That does not apply to a copy that a folder keeps, or if the restore `goes_back`:
+    /// it replaces other data, or gives up the last calls.
+    pub(crate) fn for_source(self, source: &Path, goes_back: bool) -> Self {
         let is_kept_copy = || {
             let path = source.canonicalize().unwrap_or_default();
             path.parent().is_some_and(|parent| parent.ends_with(OPEN_FOLDER))
         };
-        let is_move = ClosedFolder::exists(source) && !lacks_calls && !is_kept_copy();
+        let is_move = ClosedFolder::exists(source) && !goes_back && !is_kept_copy();
         Self { no_pause_jobs: self.no_pause_jobs || is_move && !self.pause_jobs, ..self }
     }
 
