@@ -143,17 +143,18 @@ def test_erasure_that_the_object_refuses_leaves_the_backups(project: Project) ->
     assert "backup-1" in files_with(project, "secret-1")
 
 
-@pytest.mark.parametrize("flaw", ["a copy of a whole folder", "incomplete"])
+@pytest.mark.parametrize("flaw", ["a copy of a whole folder", "damaged"])
 def test_erasure_is_refused_if_a_backup_cannot_be_rewritten(
     project: Project, backup: Path, flaw: str
 ) -> None:
     unfit = backup.with_name("repeated-1")
-    if flaw == "incomplete":
-        unfit.write_bytes(backup.read_bytes()[:1000])
+    if flaw == "damaged":
+        unfit.write_bytes(backup.read_bytes().replace(b"secret-2", b"secret-9"))
     else:
         unfit.mkdir()
     error = project.error(OPEN + "erase('da')")
-    assert f"repeated-1 would keep erased objects, since it is {flaw}" in error
+    assert "repeated-1 would keep erased objects" in error
+    assert f"it is {flaw}" in error
     assert project.output(LIST).startswith("2 2")
     shutil.move(unfit, project.folder)
     assert project.output(OPEN + "print(erase('da'))") == "True"

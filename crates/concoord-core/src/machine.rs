@@ -535,12 +535,12 @@ impl Machine {
         self.recorder.take(&self.state, applied)
     }
 
-    pub(crate) fn take_erasures(&mut self) -> Vec<Erasure> {
-        self.recorder.take_erasures()
+    pub(crate) fn take_history_erasures(&mut self) -> Vec<Erasure> {
+        self.recorder.take_history_erasures()
     }
 
-    pub(crate) fn take_erased(&mut self) -> Vec<Erased> {
-        self.recorder.take_erased()
+    pub(crate) fn take_erased_objects(&mut self) -> Vec<Erased> {
+        self.recorder.take_erased_objects()
     }
 
     /// Returns a step that has run here although the log skips it, once.

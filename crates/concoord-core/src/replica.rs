@@ -776,8 +776,12 @@ impl Replica {
             self.peers.report_contacts(self.contacts(), &mut self.actions);
         }
         // These come first: the server must have them before it stores a checkpoint, or stops.
-        actions.extend(self.base.machine.take_erasures().into_iter().map(Action::Erase));
-        actions.extend(self.base.machine.take_erased().into_iter().map(Action::Erased));
+        actions.extend(
+            self.base.machine.take_history_erasures().into_iter().map(Action::EraseFromHistory),
+        );
+        actions.extend(
+            self.base.machine.take_erased_objects().into_iter().map(Action::EraseFromBackups),
+        );
         actions
             .extend(self.base.machine.take_history(self.base.applied_index).map(Action::History));
         self.actions.move_to(actions);

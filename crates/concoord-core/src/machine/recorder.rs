@@ -96,11 +96,11 @@ impl Recorder {
         self.erased.push(Erased { monotonic_ms: state.monotonic_ms(), names });
     }
 
-    pub(super) fn take_erased(&mut self) -> Vec<Erased> {
+    pub(super) fn take_erased_objects(&mut self) -> Vec<Erased> {
         std::mem::take(&mut self.erased)
     }
 
-    pub(super) fn take_erasures(&mut self) -> Vec<Erasure> {
+    pub(super) fn take_history_erasures(&mut self) -> Vec<Erasure> {
         std::mem::take(&mut self.erasures)
     }
 

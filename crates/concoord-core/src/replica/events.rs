@@ -350,9 +350,9 @@ pub enum Action {
     /// Append these records to the history. After a restart, some come again.
     History(Batch),
     /// Erase records of the history, also those that are still to come.
-    Erase(Erasure),
+    EraseFromHistory(Erasure),
     /// Take these objects out of the backups in the data folder. After a restart, some come again.
-    Erased(Erased),
+    EraseFromBackups(Erased),
     /// The view has changed.
     View(View),
     /// This replica has started a new cluster.

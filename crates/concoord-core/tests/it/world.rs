@@ -553,7 +553,7 @@ impl World {
             }
             Action::Contacts(_) => self.dial(node),
             Action::NewCluster(_) => self.record("cluster created"),
-            Action::History(_) | Action::Erase(_) | Action::Erased(_) => {}
+            Action::History(_) | Action::EraseFromHistory(_) | Action::EraseFromBackups(_) => {}
             Action::Serving => self.nodes[node].served = true,
             Action::Stop(reason) => {
                 self.trace(node, || format!("stop {reason:?}"));

@@ -30,7 +30,7 @@ impl NewCascades {
         self.0.with(|state| state.erased.push(key.clone()));
     }
 
-    pub(super) fn take_erased(&self) -> Vec<Key> {
+    pub(super) fn take_erased_objects(&self) -> Vec<Key> {
         self.0.with(|state| std::mem::take(&mut state.erased))
     }
 }

@@ -170,7 +170,7 @@ impl<'a, 'py> Step<'a, 'py> {
         for event in runner.outbox.take_published() {
             self.progress.push(StepProgress::Emitted(number, Box::new(event)));
         }
-        let mut erased = runner.new_cascades.take_erased();
+        let mut erased = runner.new_cascades.take_erased_objects();
         erased.retain(|key| !runner.objects.exists(key));
         if !erased.is_empty() {
             let names = erased.iter().map(Key::object_name).collect();

@@ -269,8 +269,10 @@ impl Driver {
                 () = sleep_until(timer_deadline) => {}
                 () = &mut shutdown, if !leaving => {
                     leaving = true;
-                    leave_timeout.set(tokio::time::sleep(self.leave_timeout()));
-                    erasing_until = self.begin_stop();
+                    let erasing = self.begin_stop();
+                    erasing_until = erasing.map(|time| Instant::now() + time);
+                    let limit = erasing.unwrap_or_default() + self.leave_timeout();
+                    leave_timeout.set(tokio::time::sleep(limit));
                 }
                 () = &mut leave_timeout, if leaving => {
                     let reason = if self.replica.borrow().serves_folder() {

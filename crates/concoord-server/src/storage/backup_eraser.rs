@@ -10,9 +10,10 @@
 
 mod rewriting;
 
+use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -35,8 +36,10 @@ pub(crate) struct BackupEraser {
     /// The folder that contains the backups.
     folder: PathBuf,
     key_file: PathBuf,
-    /// Is locked while the list is read or changed.
-    list: Mutex<()>,
+    /// The erasures that the list did not take, as on a full disk. This lock also guards the list.
+    unlisted: Mutex<Vec<Erased>>,
+    /// The inodes and times of change of the backups that were read whole, and can be rewritten.
+    checked: Mutex<BTreeSet<(u64, i64, i64)>>,
     /// Is locked during a pass over the backups.
     pass: Mutex<()>,
     /// The backups at which the last pass has failed.
@@ -61,38 +64,54 @@ impl BackupEraser {
         Arc::new(Self {
             folder: data_folder.join(OPEN_FOLDER),
             key_file: key_file.into(),
-            list: Mutex::default(),
+            unlisted: Mutex::default(),
+            checked: Mutex::default(),
             pass: Mutex::default(),
             failures: Mutex::default(),
             has_news: Notify::new(),
         })
     }
 
-    /// Fails if a backup can't be rewritten. It reads only the beginning of each one.
+    /// Fails if a backup can't be rewritten. The first check of a backup reads all of it.
     pub(crate) fn check(&self) -> Result<(), Unerasable> {
         if let Some(failure) = lock(&self.failures).iter().find(|it| it.backup.exists()) {
             return Err(failure.clone());
         }
         KeptCopies::list_all(&self.folder).into_iter().try_for_each(|backup| {
-            rewriting::check(&backup).map_err(|reason| Unerasable { backup, reason })
+            self.check_one(&backup).map_err(|reason| Unerasable { backup, reason })
         })
+    }
+
+    fn check_one(&self, backup: &Path) -> Result<(), String> {
+        let file = backup.metadata().map_err(|error| format!("it can't be read ({error})"))?;
+        let identity = (file.ino(), file.mtime(), file.mtime_nsec());
+        if !lock(&self.checked).contains(&identity) {
+            rewriting::check_content(backup, &self.key_file)?;
+            lock(&self.checked).insert(identity);
+        }
+        rewriting::check_space(backup, file.len())
     }
 
     /// Persists that these objects must leave the backups.
     pub(crate) fn note(&self, erased: &Erased) {
-        if !KeptCopies::has_any(&self.folder) {
-            return;
+        if KeptCopies::has_any(&self.folder) {
+            lock(&self.unlisted).push(erased.clone());
+            // The next pass tries again, and reports a failure.
+            drop(self.extend_list());
+            self.has_news.notify_one();
         }
-        if let Err(error) = self.append(erased) {
-            tracing::error!("the automatic backups keep an erased object: {error}. Erase it again");
-        }
-        self.has_news.notify_one();
+    }
+
+    fn extend_list(&self) -> io::Result<()> {
+        let mut unlisted = lock(&self.unlisted);
+        unlisted.iter().try_for_each(|erased| self.append(erased))?;
+        unlisted.clear();
+        Ok(())
     }
 
     fn append(&self, erased: &Erased) -> io::Result<()> {
         // A crash may have left half a line, which must not spoil this one.
         let line = format!("\n{}", serde_json::to_string(erased)?);
-        let _locked = lock(&self.list);
         let path = self.folder.join(LIST);
         let is_new = !path.exists();
         let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
@@ -113,7 +132,7 @@ impl BackupEraser {
 
     /// Applies all listed erasures to the backups. Returns whether that has succeeded.
     pub(crate) async fn catch_up(self: &Arc<Self>) -> bool {
-        if !self.folder.join(LIST).exists() {
+        if lock(&self.unlisted).is_empty() && !self.folder.join(LIST).exists() {
             return true;
         }
         let eraser = Arc::clone(self);
@@ -123,21 +142,24 @@ impl BackupEraser {
 
     fn pass(&self) -> io::Result<()> {
         let _locked = lock(&self.pass);
+        // A crash may have left the records of a backup there.
+        drop(fs::remove_dir_all(self.folder.join(rewriting::SCRATCH_FOLDER)));
+        self.extend_list()?;
         let list = self.folder.join(LIST);
         // The pass for which this one has waited may have finished the list.
         if !list.exists() {
             return Ok(());
         }
         let listed = {
-            let _locked = lock(&self.list);
+            let _locked = lock(&self.unlisted);
             fs::read(&list)?
         };
         let lines = listed.split(|byte| *byte == b'\n');
         let erasures: Vec<Erased> =
             lines.filter_map(|line| serde_json::from_slice(line).ok()).collect();
 
-        // A backup that is being saved may be from before an erasure. Its upgrade now fails.
-        KeptCopies::delete_unfinished(&self.folder);
+        // A backup that is being saved since before an erasure has the object. Its upgrade now fails.
+        KeptCopies::delete_unfinished(&self.folder, list.metadata()?.modified()?);
         let failures = KeptCopies::list_all(&self.folder).into_iter().filter_map(|backup| {
             let error = rewriting::rewrite(&backup, &erasures, &self.key_file).err()?;
             // An upgrade may have deleted the backup meanwhile.
@@ -150,7 +172,7 @@ impl BackupEraser {
         }
         sync_folder(&self.folder, Kind::Snapshot)?;
 
-        let _locked = lock(&self.list);
+        let _locked = lock(&self.unlisted);
         match fs::read(&list)?.get(listed.len()..).unwrap_or_default() {
             [] => fs::remove_file(&list),
             later => write_whole(&list, Kind::Snapshot, |mut file| file.write_all(later)),

@@ -8,6 +8,7 @@ use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use concoord_auth::{KeyStore, Signed};
 use concoord_core::format::durable::Snapshot;
@@ -173,10 +174,14 @@ impl KeptCopies {
         !Self::names_in(folder).is_empty()
     }
 
-    /// Deletes the copies that are being written, or whose writing was interrupted.
-    pub(super) fn delete_unfinished(folder: &Path) {
-        let names = Self::names_in(folder).into_iter().filter(|name| name.contains(UNFINISHED));
-        names.for_each(|name| Self::delete(&folder.join(name)));
+    /// Deletes the copies whose writing has begun before `time`, and has not ended.
+    pub(super) fn delete_unfinished(folder: &Path, time: SystemTime) {
+        for name in Self::names_in(folder).iter().filter(|name| name.contains(UNFINISHED)) {
+            let copy = folder.join(name);
+            if !copy.metadata().and_then(|it| it.created()).is_ok_and(|created| created > time) {
+                Self::delete(&copy);
+            }
+        }
     }
 
     fn names_in(folder: &Path) -> Vec<String> {

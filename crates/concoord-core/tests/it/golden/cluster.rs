@@ -370,8 +370,10 @@ impl Cluster {
                 }
             }
             Action::NewCluster(_) => self.print(format_args!("{at} starts a cluster")),
-            Action::History(_) | Action::Erase(_) => unreachable!("these replicas keep no history"),
-            Action::Erased(_) => unreachable!("no scenario erases an object"),
+            Action::History(_) | Action::EraseFromHistory(_) => {
+                unreachable!("these replicas keep no history")
+            }
+            Action::EraseFromBackups(_) => unreachable!("no scenario erases an object"),
             Action::Serving => self.print(format_args!("{at} serves clients")),
             Action::Stop(reason) => {
                 let reason = reason.map_or_else(|error| error.to_string(), |it| it.to_string());

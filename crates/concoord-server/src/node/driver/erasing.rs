@@ -10,9 +10,9 @@ use tokio::task::spawn_blocking;
 
 use super::Driver;
 
-/// How long the worker's background work may delay the close, and then that of the store. A timer
-/// that keeps setting itself looks like such work.
-const ERASING_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the worker's background work may delay the close. A timer that keeps setting itself looks
+/// like such work, so there must be a limit.
+const ERASING_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The worker pauses for less than this between two steps of its background work.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
@@ -22,10 +22,10 @@ impl Driver {
         self.has_erased && self.replica.borrow().serves_folder()
     }
 
-    /// Begins to stop. Returns until when the replica first goes on with its erasures, if it does.
-    pub(super) fn begin_stop(&self) -> Option<Instant> {
+    /// Begins to stop. Returns for how long the replica may first go on with its erasures, if it does.
+    pub(super) fn begin_stop(&self) -> Option<Duration> {
         if self.closes_after_erasure() {
-            return Some(Instant::now() + ERASING_TIMEOUT);
+            return Some(ERASING_TIMEOUT);
         }
         self.inbox.post(Event::Leave);
         None
@@ -33,16 +33,24 @@ impl Driver {
 
     /// Goes on with the stop once the erasures have ended, or their time is over.
     pub(super) fn stop_after_erasing(&self, until: &mut Option<Instant>) {
-        let is_idle = || !self.replica.borrow().has_work_within(PAUSE_MAX);
-        if until.take_if(|until| Instant::now() >= *until || is_idle()).is_some() {
-            self.inbox.post(Event::Leave);
+        let Some(end) = *until else { return };
+        if self.replica.borrow().has_work_within(PAUSE_MAX) {
+            if Instant::now() < end {
+                return;
+            }
+            tracing::warn!(
+                "the folder closes while its objects are still busy, so an erasure may be incomplete. \
+                 It goes on when a program opens the folder"
+            );
         }
+        *until = None;
+        self.inbox.post(Event::Leave);
     }
 
     /// Overwrites the deleted records that the store still has. After an error, the next start does.
     pub(super) async fn purge_store(&self) {
-        let (store, until) = (self.store.shared.store.clone(), Instant::now() + ERASING_TIMEOUT);
-        let purge = move || while Instant::now() < until && store.delete_unused() == Ok(true) {};
+        let store = self.store.shared.store.clone();
+        let purge = move || while store.delete_unused() == Ok(true) {};
         spawn_blocking(purge).await.expect("purging does not panic");
     }
 }

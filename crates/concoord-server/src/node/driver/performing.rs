@@ -59,11 +59,11 @@ impl Driver {
                 self.store.request(action);
             }
             Action::History(batch) => self.with_history(|history| history.append(&batch)),
-            Action::Erase(erasure) => {
+            Action::EraseFromHistory(erasure) => {
                 self.has_erased = true;
                 self.with_history(|history| history.erase(erasure));
             }
-            Action::Erased(erased) => {
+            Action::EraseFromBackups(erased) => {
                 self.has_erased = true;
                 self.backups.iter().for_each(|backups| backups.note(&erased));
             }

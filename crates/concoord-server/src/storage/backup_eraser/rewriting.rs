@@ -26,22 +26,25 @@ use crate::storage::file_io::{Kind, free_bytes, write_whole};
 type Failure = Box<dyn Error + Send + Sync>;
 
 /// The records of a backup may not fit into memory, so they pass through a store in this folder.
-const SCRATCH_FOLDER: &str = "erasing";
+pub(super) const SCRATCH_FOLDER: &str = "erasing";
 
 /// That store and the new backup together need this many times the size of the old backup.
 const SPACE_FACTOR: u64 = 3;
 
-/// Says why a backup can't be rewritten, as far as its beginning shows that.
-pub(super) fn check(backup: &Path) -> Result<(), String> {
+/// Says why a backup can't be rewritten. This reads the whole backup.
+pub(super) fn check_content(backup: &Path, key_file: &Path) -> Result<(), String> {
     if backup.is_dir() {
         return Err("it is a copy of a whole folder".into());
     }
-    let unreadable = |error: &dyn Error| format!("it can't be read ({error})");
-    let mut file = File::open(backup).map_err(|error| unreadable(&error))?;
-    let bytes = snapshot_file::read_size(&mut file).map_err(|error| unreadable(&error))?;
-    if file.metadata().map_err(|error| unreadable(&error))?.len() < bytes {
-        return Err("it is incomplete".into());
-    }
+    let read = File::open(backup).map_err(Into::into).and_then(|it| BackupFile::read(it, key_file));
+    let read = read.map_err(|error| format!("it {error}"))?;
+    read.snapshot.summary().map_err(|error| error.to_string())?;
+    let is_old = read.content_bytes.is_some() && read.tables.is_none();
+    if is_old { Err("its format is too old".into()) } else { Ok(()) }
+}
+
+/// Fails unless the disk has room to rewrite a backup of this size.
+pub(super) fn check_space(backup: &Path, bytes: u64) -> Result<(), String> {
     let needed = bytes.saturating_mul(SPACE_FACTOR);
     if free_bytes(backup).is_ok_and(|free| free < needed) {
         return Err(format!("rewriting it needs {} of free disk space", Size(needed)));
@@ -52,9 +55,7 @@ pub(super) fn check(backup: &Path) -> Result<(), String> {
 /// Applies those of the erasures that are later than the backup. A crash leaves the old backup or the
 /// new one.
 pub(super) fn rewrite(backup: &Path, erasures: &[Erased], key_file: &Path) -> Result<(), Failure> {
-    check(backup)?;
     let scratch = backup.with_file_name(SCRATCH_FOLDER);
-    drop(fs::remove_dir_all(&scratch));
     DirBuilder::new().mode(0o700).create(&scratch)?;
     let rewritten = rewrite_through(&scratch, backup, erasures, key_file);
     fs::remove_dir_all(&scratch)?;
