@@ -145,6 +145,18 @@ def test_token_follows_its_data_through_restores_joins_restarts_and_force_solo(
         assert [opens(token, third) for token in (first, second, own)] == [True, True, True]
 
 
+def test_token_that_the_source_has_revoked_stays_out_after_a_restore(
+    live: Cluster, other: Cluster
+) -> None:
+    live.start(COUNTER)
+    token = create_token(live, "web")
+    live.ask("key", "revoke", "web")
+    live.ask("snapshot", "save", "backup")
+    other.start(COUNTER)
+    other.ask("restore", live.folder / "backup", "--replace")
+    assert "revoked" in other.run("call", "getvalue", "--key", token, "-b", other.bootstrap).stderr
+
+
 def test_witness_shows_its_status_only_to_a_token_that_names_its_cluster(
     live: Cluster, other: Cluster
 ) -> None:

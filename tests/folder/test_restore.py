@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import time
 
 import pytest
@@ -85,7 +86,9 @@ def test_restore_keeps_revocations_and_tells_readers_of_events(project: Project)
 
 def test_backup_with_an_unfinished_job_pauses_the_queues(project: Project) -> None:
     def pauses(*words: str) -> bool:
-        done = project.command("restore", *words, "-b", "./new", "--replace")
+        if "--replace" not in words:
+            shutil.rmtree(project.folder / "new", ignore_errors=True)
+        done = project.command("restore", *words, "-b", "./new")
         assert done.returncode == 0, done.stderr
         (queue,) = json.loads(succeed(project, "jobs", "-b", "./new", "--json"))
         assert ("concoord jobs resume mail -b /" in done.stderr) == queue["paused"]
@@ -96,6 +99,7 @@ def test_backup_with_an_unfinished_job_pauses_the_queues(project: Project) -> No
     assert pauses("unfinished")
     assert not pauses("unfinished", "--no-pause-jobs")
     assert not pauses("./data")
+    assert pauses("./data", "--replace"), "an old copy of the folder would repeat jobs"
     assert pauses("./data", "--pause-jobs")
 
     succeed(project, "jobs", "cancel", "mail", "1", "-b", "./data")
