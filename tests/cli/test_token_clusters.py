@@ -132,7 +132,8 @@ def test_token_follows_its_data_through_restores_joins_restarts_and_force_solo(
 
     other.kill(0)
     other.kill(1)
-    other.output("force-solo", "--yes", "-b", other.addresses[2])
+    # The command is refused until the replica has noticed that it has no majority.
+    other.until(lambda: other.run("force-solo", "--yes", "-b", other.addresses[2]).returncode == 0)
     assert [opens(token, other, 2) for token in (first, second)] == [True, True]
 
     with with_default_key(tmp_path_factory.mktemp("third")) as third:
@@ -142,6 +143,18 @@ def test_token_follows_its_data_through_restores_joins_restarts_and_force_solo(
         third.ask("restore", other.folder / "backup", "--replace")
         third.restart()
         assert [opens(token, third) for token in (first, second, own)] == [True, True, True]
+
+
+def test_token_that_the_source_has_revoked_stays_out_after_a_restore(
+    live: Cluster, other: Cluster
+) -> None:
+    live.start(COUNTER)
+    token = create_token(live, "web")
+    live.ask("key", "revoke", "web")
+    live.ask("snapshot", "save", "backup")
+    other.start(COUNTER)
+    other.ask("restore", live.folder / "backup", "--replace")
+    assert "revoked" in other.run("call", "getvalue", "--key", token, "-b", other.bootstrap).stderr
 
 
 def test_witness_shows_its_status_only_to_a_token_that_names_its_cluster(

@@ -5,13 +5,14 @@
 
 use std::time::{Duration, Instant};
 
+use concoord_core::replica::Event;
 use tokio::task::spawn_blocking;
 
 use super::Driver;
 
-/// How long the worker's background work may delay the close, and then that of the store. A timer
-/// that keeps setting itself looks like such work.
-pub(super) const ERASING_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the worker's background work may delay the close. A timer that keeps setting itself looks
+/// like such work, so there must be a limit.
+const ERASING_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The worker pauses for less than this between two steps of its background work.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
@@ -21,15 +22,35 @@ impl Driver {
         self.has_erased && self.replica.borrow().serves_folder()
     }
 
-    /// Whether the last checkpoint may begin.
-    pub(super) fn has_ended_erasing(&self, until: Instant) -> bool {
-        Instant::now() >= until || !self.replica.borrow().has_work_within(PAUSE_MAX)
+    /// Begins to stop. Returns for how long the replica may first go on with its erasures, if it does.
+    pub(super) fn begin_stop(&self) -> Option<Duration> {
+        if self.closes_after_erasure() {
+            return Some(ERASING_TIMEOUT);
+        }
+        self.inbox.post(Event::Leave);
+        None
+    }
+
+    /// Goes on with the stop once the erasures have ended, or their time is over.
+    pub(super) fn stop_after_erasing(&self, until: &mut Option<Instant>) {
+        let Some(end) = *until else { return };
+        if self.replica.borrow().has_work_within(PAUSE_MAX) {
+            if Instant::now() < end {
+                return;
+            }
+            tracing::warn!(
+                "the folder closes while its objects are still busy, so an erasure may be incomplete. \
+                 It goes on when a program opens the folder"
+            );
+        }
+        *until = None;
+        self.inbox.post(Event::Leave);
     }
 
     /// Overwrites the deleted records that the store still has. After an error, the next start does.
     pub(super) async fn purge_store(&self) {
-        let (store, until) = (self.store.shared.store.clone(), Instant::now() + ERASING_TIMEOUT);
-        let purge = move || while Instant::now() < until && store.delete_unused() == Ok(true) {};
+        let store = self.store.shared.store.clone();
+        let purge = move || while store.delete_unused() == Ok(true) {};
         spawn_blocking(purge).await.expect("purging does not panic");
     }
 }
