@@ -266,6 +266,7 @@ def test_pruning_takes_deleted_data_out_of_an_idle_archive(tmp_path):
         assert bank.saved("a")["balance"] == 0
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize("keep", ["90", "3m"])
 def test_retention_that_may_mean_days_or_months_is_refused(tmp_path, keep):
     command = [*CONCOORD, "replica", f"--archive={tmp_path}", f"--archive-keep={keep}"]

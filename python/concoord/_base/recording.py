@@ -24,8 +24,9 @@ def recorded(target: F) -> F:
 
     Without this mark, the history shows only which client has called a method, when, and the class
     of an exception. Clients that `watch` the object and may read its history get the arguments,
-    too. Secret types, such as pydantic's `SecretStr`, are always masked. The mark also covers
-    subclasses, and the methods that override a marked one.
+    too. Secret types, such as pydantic's `SecretStr`, are always masked, and a method that
+    annotates a parameter with one records no values. The mark also covers subclasses, and the
+    methods that override a marked one.
 
     Args:
         target: A method, or a class to mark all its methods.

@@ -11,7 +11,7 @@
 mod rewriting;
 
 use std::collections::BTreeSet;
-use std::fs::{self, OpenOptions};
+use std::fs::{self, Metadata, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ pub(crate) struct BackupEraser {
     key_file: PathBuf,
     /// The erasures that the list did not take, as on a full disk. This lock also guards the list.
     unlisted: Mutex<Vec<Erased>>,
-    /// The inodes and times of change of the backups that were read whole, and can be rewritten.
+    /// The inodes and modification times of the backups that were read whole, and can be rewritten.
     checked: Mutex<BTreeSet<(u64, i64, i64)>>,
     /// Is locked during a pass over the backups.
     pass: Mutex<()>,
@@ -84,20 +84,31 @@ impl BackupEraser {
 
     fn check_one(&self, backup: &Path) -> Result<(), String> {
         let file = backup.metadata().map_err(|error| format!("it can't be read ({error})"))?;
-        let identity = (file.ino(), file.mtime(), file.mtime_nsec());
-        if !lock(&self.checked).contains(&identity) {
+        if !lock(&self.checked).contains(&identity(&file)) {
             rewriting::check_content(backup, &self.key_file)?;
-            lock(&self.checked).insert(identity);
+            lock(&self.checked).insert(identity(&file));
         }
         rewriting::check_space(backup, file.len())
+    }
+
+    fn rewrite_one(&self, backup: &Path, erasures: &[Erased]) -> Result<(), String> {
+        self.check_one(backup)?;
+        rewriting::rewrite(backup, erasures, &self.key_file).map_err(|error| error.to_string())?;
+        // The next erasure need not read the new file.
+        lock(&self.checked).extend(backup.metadata().as_ref().map(identity));
+        Ok(())
     }
 
     /// Persists that these objects must leave the backups.
     pub(crate) fn note(&self, erased: &Erased) {
         if KeptCopies::has_any(&self.folder) {
             lock(&self.unlisted).push(erased.clone());
-            // The next pass tries again, and reports a failure.
-            drop(self.extend_list());
+            if let Err(error) = self.extend_list() {
+                tracing::error!(
+                    "an erasure can't be noted for the automatic backups: {error}. If this replica \
+                     stops before there is space, erase the object again"
+                );
+            }
             self.has_news.notify_one();
         }
     }
@@ -158,12 +169,12 @@ impl BackupEraser {
         let erasures: Vec<Erased> =
             lines.filter_map(|line| serde_json::from_slice(line).ok()).collect();
 
-        // A backup that is being saved since before an erasure has the object. Its upgrade now fails.
+        // A backup whose saving began before an erasure has the object. Its upgrade now fails.
         KeptCopies::delete_unfinished(&self.folder, list.metadata()?.modified()?);
         let failures = KeptCopies::list_all(&self.folder).into_iter().filter_map(|backup| {
-            let error = rewriting::rewrite(&backup, &erasures, &self.key_file).err()?;
+            let reason = self.rewrite_one(&backup, &erasures).err()?;
             // An upgrade may have deleted the backup meanwhile.
-            backup.exists().then(|| Unerasable { backup, reason: error.to_string() })
+            backup.exists().then_some(Unerasable { backup, reason })
         });
         let failures = Vec::from_iter(failures);
         lock(&self.failures).clone_from(&failures);
@@ -178,6 +189,10 @@ impl BackupEraser {
             later => write_whole(&list, Kind::Snapshot, |mut file| file.write_all(later)),
         }
     }
+}
+
+fn identity(file: &Metadata) -> (u64, i64, i64) {
+    (file.ino(), file.mtime(), file.mtime_nsec())
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

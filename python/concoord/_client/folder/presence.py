@@ -320,8 +320,14 @@ class _Presence:
             # replica running, or waits for its exit itself.
             if not try_lock(gate.descriptor):
                 return
-            while time.monotonic() < end and not try_lock(replica.descriptor):
+            while not try_lock(replica.descriptor):
                 if self._has_other_programs():
+                    return
+                if time.monotonic() >= end:
+                    say(
+                        f"the replica of {self.folder.path} is still saving or erasing, and ends "
+                        "by itself. Don't copy the folder until then"
+                    )
                     return
                 notice.say_if_due()
                 time.sleep(POLL_SECONDS)

@@ -40,7 +40,7 @@ impl Driver {
             }
             tracing::warn!(
                 "the folder closes while its objects are still busy, so an erasure may be incomplete. \
-                 It goes on when a program opens the folder"
+                 The erasure continues when a program opens the folder"
             );
         }
         *until = None;
