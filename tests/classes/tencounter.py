@@ -50,6 +50,7 @@ class TenCounter(Base):
         """Return the value."""
         return self.value
 
+    @concoord.recorded
     def echo(self, *args, **kwargs):
         return [args, kwargs]
 

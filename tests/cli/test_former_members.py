@@ -62,6 +62,20 @@ def test_first_replica_waits_for_a_stalled_member(tmp_path: Path) -> None:
         assert cluster.log(0).count("NEW CLUSTER") == 1
 
 
+def test_first_replica_with_another_class_stops_if_its_cluster_connects(tmp_path: Path) -> None:
+    with Cluster(tmp_path, NEVER_ALONE, size=2) as cluster:
+        start_two(cluster)
+
+        def is_refused() -> bool:
+            cluster.kill(0)
+            # On a busy host, the member may connect too late.
+            first = cluster.launch(0, "replica", "-oconcoord.object.lock.Lock")
+            return not first.stdout.readline()
+
+        cluster.until(is_refused)
+        assert f"the cluster of {cluster.addresses[1]} still runs" in cluster.log(0)
+
+
 def test_same_commands_start_a_new_cluster_in_memory_after_all_were_killed(tmp_path: Path) -> None:
     with Cluster(tmp_path, size=2) as cluster:
         for _ in range(2):

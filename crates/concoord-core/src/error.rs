@@ -26,6 +26,12 @@ pub enum FatalError {
          release can still use its data folder. {STEPS_FROM_2_X}"
     )]
     OlderPeer(Address),
+    #[error(
+        "the cluster of {0} still runs, and has had a replica at this address, so a new cluster here \
+         would answer its clients. To join it, add `-b {0}`. To start another cluster, stop that one, \
+         or choose another port"
+    )]
+    AddressOfOtherCluster(Address),
     #[error("the persisted view contains no voter: `concoord rebuild` sets the data folder aside")]
     NoVoter,
     #[error("entry {0} can't be decoded: {why}", why = why_undecodable(.1))]

@@ -117,13 +117,19 @@ impl Peers {
     ) -> (Welcome, Option<Exit>) {
         let PeerHello { member, view_id, .. } = hello;
         let address = &member.address;
+        let is_claimed = founding::is_claimed(hello, facts);
         if older_peers::is_too_old(member, facts) {
             self.warn_of_older_peer(address, facts, actions);
-            let error = self.older_peers.check_hello(hello, facts);
+            let error = (self.older_peers.check_hello(hello, facts))
+                .or_else(|| is_claimed.then(|| FatalError::OlderPeer(address.clone())));
             return (
                 Welcome::Refused(older_peers::refusal(address)),
                 error.map(|it| Exit::Stop(Err(it))),
             );
+        }
+        if is_claimed && hello.class != facts.machine.default_class() {
+            let exit = Exit::Stop(Err(FatalError::AddressOfOtherCluster(address.clone())));
+            return (Welcome::NotYet(NotReady::Starting.to_string()), Some(exit));
         }
         self.founding.record_versions(member, facts);
         if founding::must_abandon(hello, facts) {

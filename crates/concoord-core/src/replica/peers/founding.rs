@@ -16,6 +16,8 @@
 //! data. A member that had no objects on a disk is also gone if its host refuses the connection. Once
 //! all are gone, a first replica creates a cluster, and a founder is *empty*.
 //!
+//! A first replica stops if a running cluster of another class, or of release 2.x, connects to it.
+//!
 //! # Founders
 //!
 //! 1. A founder connects to all addresses of the list. If a cluster answers, it joins. Empty founders
@@ -46,7 +48,7 @@ use concoord_protocol::message::{PeerHello, Welcome};
 use concoord_protocol::version::Version;
 use concoord_protocol::view::{ClusterId, Member, View, ViewId};
 
-use crate::replica::base::{Exit, Facts};
+use crate::replica::base::{Exit, Facts, Phase};
 use crate::replica::events::{FormerMembers, Rejoin};
 use crate::replica::readiness::list;
 
@@ -265,6 +267,13 @@ pub(super) fn is_former_cluster(cluster: ClusterId, facts: Facts<'_>) -> bool {
 /// Whether this joining replica is a founder that knows of no cluster to join.
 pub(super) const fn is_free_founder(joins: Option<&ViewId>, facts: Facts<'_>) -> bool {
     joins.is_none() && facts.config.bootstrap.is_empty() && !facts.config.founders.is_empty()
+}
+
+/// Whether a running cluster knows the address of this first replica, which is about to create a cluster.
+pub(super) fn is_claimed(hello: &PeerHello, facts: Facts<'_>) -> bool {
+    matches!(facts.phase, Phase::AwaitingGreeting { .. })
+        && facts.config.restore.is_none()
+        && hello.view_id.is_some_and(|theirs| theirs.creator.is_none())
 }
 
 /// Whether a hello makes this replica abandon its provisional cluster.
