@@ -819,11 +819,13 @@ impl Replica {
         timer.into_iter().chain(proposal).min()
     }
 
-    /// Returns whether the worker has unfinished steps, or background work is due within that time.
+    /// Returns whether the worker has unfinished steps, or background work that is due within that time
+    /// after the last entry. So the work also counts while the entry that starts it is being persisted.
     #[must_use]
     pub fn has_work_within(&self, time: Duration) -> bool {
-        self.base.machine.steps().bytes() > 0
-            || self.next_timer().is_some_and(|at| at <= self.base.now() + time)
+        let machine = &self.base.machine;
+        let pause = |due: u64| Duration::from_millis(due.saturating_sub(machine.state().clock_ms));
+        machine.steps().count() > 0 || machine.worker_due().is_some_and(|due| pause(due) <= time)
     }
 
     /// Returns what this replica may propose now.
