@@ -46,7 +46,7 @@ def test_hundreds_of_readers_fit_under_a_cap_of_1_gib(tmp_path):
         assert set(at_once(lambda it: it.look(), parcels * 2)) == {LARGE}
         assert set(at_once(lambda it: it.look(), parcels[:5] * 120)) == {LARGE}
         assert len(maps[0].items()) == key
-        token = cluster.output("key", "client", "web", "--read", "*").strip()
+        token = cluster.ask("key", "client", "web", "--read", "*").strip()
         api = Api(f"http://{cluster.gateway()}", token)
         assert set(at_once(lambda it: api.ask("POST", "call/Map/get", [it]), range(30))) == {LARGE}
         commands = [("snapshot", "save", "/dev/null")] * 8 + [("status",), ("top",)]

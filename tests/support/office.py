@@ -35,7 +35,7 @@ class Office(Cluster):
         return concoord.proxy_for(Report)(session=session or self.session, name=name, **options)
 
     def token(self, name, *rights):
-        return self.output("key", "client", name, *(rights or ("--admin", "*"))).strip()
+        return self.ask("key", "client", name, *(rights or ("--admin", "*"))).strip()
 
     def bootstrap_of(self, name):
         """Return the addresses with a token that may call all objects."""
