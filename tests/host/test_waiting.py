@@ -455,7 +455,7 @@ def test_system_exit_in_hooks_and_timers_does_not_end_the_worker(
         woken, nothing = worker.apply(by(1, CANCEL, sequence=number))
         assert (woken.outcome, nothing) == (Refused(CANCELLED, b""), None)
         assert worker.apply(by(1, LOST), ("count",)) == [None, 1]
-    assert capfd.readouterr().err.count("\nSystemExit: ") == 2
+    assert capfd.readouterr().err.count("\nSystemExit\n") == 2
 
 
 def test_internal_steps_are_deterministic() -> None:
