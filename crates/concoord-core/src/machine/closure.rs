@@ -25,23 +25,13 @@
 
 use concoord_protocol::call::{Call, SessionId};
 use concoord_protocol::operation::Operation;
-use serde::{Deserialize, Serialize};
 
+use super::restore_state::Closure;
 use super::state::State;
 use crate::format::entry::Command;
 
 /// How long the operator may make no call. A program that hangs in a write of a file keeps its session.
 const IDLE_MS_MAX: u64 = 120_000;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Closure {
-    /// The log time at which the closure has begun.
-    since_ms: u64,
-    /// The last step before the pending restore.
-    step: u64,
-    /// The log time at which that restore is dropped, unless its operator calls again.
-    lapses_ms: u64,
-}
 
 impl State {
     /// Whether the cluster is closed for writes.

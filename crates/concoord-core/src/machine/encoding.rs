@@ -17,10 +17,9 @@ use concoord_protocol::worker::Salt;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::closure::Closure;
 use super::directory::{EncodedObjects, ObjectId};
 use super::hosted_steps::StepResult;
-use super::restore_state::Restores;
+use super::restore_state::{Closure, Restores};
 use super::state::State;
 use crate::error::RestoreError;
 use crate::format::durable::{Snapshot, SnapshotSummary};

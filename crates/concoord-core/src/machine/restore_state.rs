@@ -5,11 +5,21 @@ use concoord_protocol::call::{CallId, SessionId};
 use concoord_store::{Checkpoint, NamedChanges, Tables, is_staged, staged_name};
 use serde::{Deserialize, Serialize};
 
-use super::closure::Closure;
 use super::records::{Kind, Loading, Saving};
 use super::tracked::Tracked;
 use crate::error::RestoreError;
 use crate::format::upload::{LastBatch, RestoreStatus};
+
+/// A time in which the cluster takes no writes. `closure` describes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Closure {
+    /// The log time at which the closure has begun.
+    pub(super) since_ms: u64,
+    /// The last step before the pending restore.
+    pub(super) step: u64,
+    /// The log time at which that restore is dropped, unless its operator calls again.
+    pub(super) lapses_ms: u64,
+}
 
 /// Cluster versions from 5 on encode this.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
