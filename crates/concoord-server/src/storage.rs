@@ -47,10 +47,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use concoord_core::format::durable::{Persist, Recovered, Snapshot};
 use concoord_core::journal::LastPartial;
+use concoord_core::replica::stored_class_names;
 use concoord_protocol::address::Address;
 use concoord_protocol::view::ReplicaId;
 use concoord_store::Store;
@@ -412,4 +413,36 @@ fn set_up_fail_points() {
     use std::sync::OnceLock;
     static SCENARIO: OnceLock<()> = OnceLock::new();
     SCENARIO.get_or_init(|| std::mem::forget(fail::FailScenario::setup()));
+}
+
+impl FolderCluster {
+    /// Opens a folder that lacks the file, and writes the file. Returns `None` if the folder has no objects.
+    ///
+    /// # Errors
+    /// If the folder is in use, is damaged or can't be written.
+    pub fn recover(folder: &Path) -> Result<Option<Self>, StorageError> {
+        let identity = Identity::read_text(folder).ok().and_then(|text| Identity::parse(&text));
+        let Some(owner) = identity.map(|it| it.owner).filter(|owner| !owner.witness) else {
+            return Ok(None);
+        };
+        let found = Self::from_state(folder, owner)?;
+        // The threads of the storage keep the folder locked until they end, and the caller may open it next.
+        let deadline = Instant::now() + DISCARD_TIMEOUT;
+        while !is_unlocked(folder) && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        Ok(found)
+    }
+
+    fn from_state(folder: &Path, owner: FolderOwner) -> Result<Option<Self>, StorageError> {
+        let default_class = owner.class.clone();
+        let (_storage, recovered) = Storage::open(folder, owner)?;
+        let Some(recovered) = recovered else { return Ok(None) };
+        let (id, mut classes) = stored_class_names(&recovered)
+            .map_err(|error| StorageError::damaged(folder, &error.to_string()))?;
+        classes.insert(default_class);
+        let this = Self { id, classes };
+        this.write(folder).map_err(|error| StorageError::io(folder, error))?;
+        Ok(Some(this))
+    }
 }

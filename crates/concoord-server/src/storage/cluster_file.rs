@@ -8,14 +8,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
-use concoord_core::replica::stored_class_names;
 use concoord_protocol::view::ClusterId;
 
 use super::file_io::{Kind, write_whole};
-use super::identity_file::Identity;
-use super::{DISCARD_TIMEOUT, FolderOwner, Storage, StorageError, is_unlocked};
 
 pub(super) const CLUSTER: &str = "cluster";
 
@@ -39,36 +35,6 @@ impl FolderCluster {
         Some(Self { id: ClusterId(id), classes: classes.collect::<Option<_>>()? })
     }
 
-    /// Opens a folder that lacks the file, and writes the file. Returns `None` if the folder has no objects.
-    ///
-    /// # Errors
-    /// If the folder is in use, is damaged or can't be written.
-    pub fn recover(folder: &Path) -> Result<Option<Self>, StorageError> {
-        let identity = Identity::read_text(folder).ok().and_then(|text| Identity::parse(&text));
-        let Some(owner) = identity.map(|it| it.owner).filter(|owner| !owner.witness) else {
-            return Ok(None);
-        };
-        let found = Self::from_state(folder, owner)?;
-        // The threads of the storage keep the folder locked until they end, and the caller may open it next.
-        let deadline = Instant::now() + DISCARD_TIMEOUT;
-        while !is_unlocked(folder) && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        Ok(found)
-    }
-
-    fn from_state(folder: &Path, owner: FolderOwner) -> Result<Option<Self>, StorageError> {
-        let default_class = owner.class.clone();
-        let (_storage, recovered) = Storage::open(folder, owner)?;
-        let Some(recovered) = recovered else { return Ok(None) };
-        let (id, mut classes) = stored_class_names(&recovered)
-            .map_err(|error| StorageError::damaged(folder, &error.to_string()))?;
-        classes.insert(default_class);
-        let this = Self { id, classes };
-        this.write(folder).map_err(|error| StorageError::io(folder, error))?;
-        Ok(Some(this))
-    }
-
     /// Writes the id to the file of that folder, and adds the classes to those that it has.
     pub(crate) fn merge_into(mut self, folder: &Path) -> io::Result<()> {
         let old = Self::read(folder);
@@ -76,7 +42,7 @@ impl FolderCluster {
         if old.as_ref() == Some(&self) { Ok(()) } else { self.write(folder) }
     }
 
-    fn write(&self, folder: &Path) -> io::Result<()> {
+    pub(super) fn write(&self, folder: &Path) -> io::Result<()> {
         let mut lines = vec![format!("cluster {}\n", self.id)];
         lines.extend(self.classes.iter().map(|class| format!("class {class}\n")));
         write_whole(&folder.join(CLUSTER), Kind::Identity, |mut file| {
