@@ -242,7 +242,16 @@ fn each_fault_is_named() {
 }
 
 /// Makes four calls a second. During each call, pauses the workers of the chosen `nodes` for 80 ms.
-fn delay_calls(world: &mut World, seconds: i64, mut nodes: impl FnMut(&World) -> Vec<usize>) {
+fn delay_calls(world: &mut World, seconds: i64, nodes: impl FnMut(&World) -> Vec<usize>) {
+    delay_calls_by(world, 80, seconds, nodes);
+}
+
+fn delay_calls_by(
+    world: &mut World,
+    delay_ms: u64,
+    seconds: i64,
+    mut nodes: impl FnMut(&World) -> Vec<usize>,
+) {
     let client = world.client();
     for item in 0..4 * seconds {
         let paused = nodes(world);
@@ -251,12 +260,12 @@ fn delay_calls(world: &mut World, seconds: i64, mut nodes: impl FnMut(&World) ->
         }
         let call =
             world.submit(client, object(&LIST.class, "light"), "append", vec![Value::Int(item)]);
-        world.run_for(SECOND * 8 / 100);
+        world.run_for(SECOND * delay_ms / 1000);
         for node in paused {
             world.pause_worker(node, false);
         }
         world.wait_for_result(call).unwrap();
-        world.run_for(SECOND * 17 / 100);
+        world.run_for(SECOND * (250 - delay_ms) / 1000);
     }
 }
 
@@ -341,7 +350,8 @@ fn host_that_was_slow_as_a_follower_too_has_no_pause_between_handovers() {
         let mut world = hosts(seed, 2);
         let slow = world.leader();
         let sound = 1 - slow;
-        delay_calls(&mut world, 40, |_| vec![slow]);
+        // A follower gets each step later than the leader, so only a longer delay always makes it slow.
+        delay_calls_by(&mut world, 120, 40, |_| vec![slow]);
         assert!(world.leads(sound), "seed {seed}");
 
         // Without calls, the slow host has no fault. So it takes over from a leader whose disk is full.
