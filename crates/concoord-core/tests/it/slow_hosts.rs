@@ -362,7 +362,8 @@ fn host_that_was_slow_as_a_follower_too_has_no_pause_between_handovers() {
         world.run_for(10 * SECOND);
         assert!(world.leads(slow), "seed {seed}");
 
-        delay_calls(&mut world, 20, |_| vec![slow]);
+        // The pause would last ten minutes.
+        delay_calls(&mut world, 60, |_| vec![slow]);
         assert!(world.leads(sound), "seed {seed}");
     }
 }
