@@ -176,7 +176,7 @@ def test_proxy_has_the_rights_of_its_token_and_does_not_reveal_it(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     cluster.start("concoord.object.counter.Counter")
-    cluster.run("key", "client", "web", "--call", "hits.*", "-o", "token", folder=tmp_path)
+    cluster.ask("key", "client", "web", "--call", "hits.*", "-o", "token", folder=tmp_path)
     hits = Counter(f"{cluster.bootstrap}?key={tmp_path}/token", name="hits")
     hits.increment()
     with pytest.raises(AccessDeniedError, match="web has no right to `admin Counter/hits"):

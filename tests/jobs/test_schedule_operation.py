@@ -262,7 +262,8 @@ def test_run_forever_continues_when_its_invalid_token_is_replaced(tmp_path, clus
         subprocess.run([*CONCOORD, "key", *words], check=True, capture_output=True)
 
     def write_token(client: str) -> None:
-        key("client", client, "--call", "Schedule/token", "-o", tmp_path / client)
+        rights = "--call", "Schedule/token"
+        key("client", client, *rights, "-o", tmp_path / client, "-b", cluster.address)
         (tmp_path / client).replace(tmp_path / "token")
 
     write_token("old")
