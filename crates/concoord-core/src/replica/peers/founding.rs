@@ -270,10 +270,13 @@ pub(super) const fn is_free_founder(joins: Option<&ViewId>, facts: Facts<'_>) ->
 }
 
 /// Whether a running cluster knows the address of this first replica, which is about to create a cluster.
+/// Its former cluster does not count, since the replica joins that one.
 pub(super) fn is_claimed(hello: &PeerHello, facts: Facts<'_>) -> bool {
     matches!(facts.phase, Phase::AwaitingGreeting { .. })
         && facts.config.restore.is_none()
-        && hello.view_id.is_some_and(|theirs| theirs.creator.is_none())
+        && hello
+            .view_id
+            .is_some_and(|it| it.creator.is_none() && !is_former_cluster(it.cluster, facts))
 }
 
 /// Whether a hello makes this replica abandon its provisional cluster.
