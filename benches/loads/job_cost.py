@@ -1,6 +1,6 @@
 """Processor time of a job of five steps, as a share of another revision's.
 
-The setup is that of the benchmark `jobs`. The time counts the replicas, their workers, the job
+It has the setup of the benchmark `jobs`. The time counts the replicas, their workers, the job
 workers and the process that starts the jobs. The two revisions take turns after a warm-up.
 """
 

@@ -54,8 +54,8 @@ pub struct HeldNote {
 }
 
 impl ClusterNote {
-    /// Adds this note to a key file. Deletes the notes that no longer count, and those of earlier
-    /// replicas in the same data folder.
+    /// Adds this note to a key file. Deletes the notes that no longer count, and the notes of
+    /// earlier replicas in the same data folder.
     ///
     /// # Errors
     /// If no folder for notes can be written.

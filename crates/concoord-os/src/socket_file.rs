@@ -1,5 +1,5 @@
 //! Unix sockets that are files in a folder. Such a socket reaches all processes that can open the
-//! folder, also those of other containers.
+//! folder, also processes in other containers.
 
 use std::fs::File;
 use std::io;

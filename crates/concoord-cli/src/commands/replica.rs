@@ -493,8 +493,8 @@ fn open_place(
     Ok((endpoint, place))
 }
 
-/// Returns the class of the default object. `stored` is that of the data folder. If only the cluster knows
-/// it, this waits until a member answers.
+/// Returns the class of the default object. `stored` is the class in the data folder. If only the
+/// cluster knows the class, this waits until a member answers.
 fn default_class(
     classes: &[String],
     backup: Option<&Backup>,

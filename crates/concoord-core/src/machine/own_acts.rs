@@ -1,7 +1,7 @@
 //! Records what the machine does by itself: the acts of built-in and embedded objects, refusals and
 //! upgrades. Each function does nothing if the replica keeps no history.
 //!
-//! These records have no values of users. The only results in them are those of locks and the like,
+//! These records have no values of users. They have results only for locks, semaphores and elections,
 //! whose fencing tokens show who has held them.
 
 use concoord_protocol::builtin::{self, Role};

@@ -118,7 +118,7 @@ pub enum Welcome {
     Empty {
         /// Its address.
         address: Address,
-        /// Its list of founders. That of a learner or a witness is empty.
+        /// Its list of founders. A learner or a witness sends an empty list.
         founders: Vec<Address>,
     },
     /// For a replica without data: the answering replica has no data either, but does not help to

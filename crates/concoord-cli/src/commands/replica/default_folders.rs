@@ -2,7 +2,8 @@
 //!
 //! They are `concoord/PORT` in the user's folder for state, and `PORT-2`, `PORT-3` and so on for further
 //! clusters on that port. Their names depend neither on the current folder nor on the IP address, which
-//! may both change. Under sudo they are those of root, since the caller could not use files of root.
+//! may both change. Under sudo, the folders are in root's home, since the caller could not use files
+//! that root has written.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -70,7 +71,7 @@ impl DefaultFolder {
         is_unlocked(&self.path) || !self.path.join("lock").exists()
     }
 
-    /// Returns whether its cluster was given any of these classes. A name may also be that of a module
+    /// Returns whether its cluster was given any of these classes. A name may also stand for a module
     /// that no longer loads.
     pub(super) fn has_any(&mut self, names: &[String]) -> Result<bool, Failure> {
         if self.may_open && self.cluster.is_none() && !self.knows_any(names) && self.is_stopped() {

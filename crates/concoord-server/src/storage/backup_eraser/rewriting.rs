@@ -52,7 +52,7 @@ pub(super) fn check_space(backup: &Path, bytes: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// Applies those of the erasures that are later than the backup. A crash leaves the old backup or the
+/// Applies the erasures that are later than the backup. A crash leaves the old backup or the
 /// new one.
 pub(super) fn rewrite(backup: &Path, erasures: &[Erased], key_file: &Path) -> Result<(), Failure> {
     let scratch = backup.with_file_name(SCRATCH_FOLDER);
