@@ -19,7 +19,7 @@ def test_worker_returns_the_interface_of_the_class(worker: WorkerProcess) -> Non
     kind, [(name, doc, methods)], code, _ = worker.loaded
     assert (kind, name) == ("loaded", "tencounter.TenCounter")
     assert doc == "Counts in tens.\n\nThe tutorial describes a similar class."
-    assert list(code) == ["Python", "tencounter.py"]
+    assert list(code) == ["Python", "recorded in tencounter.TenCounter", "tencounter.py"]
     offered = {method[0]: method for method in methods}
     assert list(offered)[:4] == ["__concoordinit__", "inherited", "increment", "getvalue"]
     assert not offered.keys() & {"_private", "made", "tens", "helper", "__init__", "__str__"}
