@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import fcntl
 import os
 import shutil
 import uuid
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
@@ -27,7 +29,6 @@ from concoord._concoord import BUILTIN_CLASSES
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
 
 # No deadline, because the duration of an example depends mostly on the machine.
 settings.register_profile("concoord", deadline=None)
@@ -113,8 +114,14 @@ def _own_keys(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def _own_default_folders(_own_keys: None) -> Iterator[None]:
-    """Keep a replica from finding the default data folder or the members of another test."""
+    """Keep a replica from finding the data folder or the members of another test."""
     shutil.rmtree(f"{os.environ['XDG_CONFIG_HOME']}/concoord/keys.members", ignore_errors=True)
+    for note in Path(os.environ["XDG_CONFIG_HOME"]).glob("concoord/keys.clusters/*.note"):
+        with contextlib.suppress(FileNotFoundError, BlockingIOError), note.open() as file:
+            # The note of a running replica is locked.
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            if "\nclass " in file.read():
+                note.unlink()
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_STATE_HOME", f"{os.environ['XDG_STATE_HOME']}/{uuid.uuid4().hex}")
         yield

@@ -105,6 +105,21 @@ def test_token_names_the_cluster_of_a_sudo_replica_also_with_a_read_only_key(
     machine.run("ann", "concoord call increment --key /tmp/token")
 
 
+@pytest.mark.parametrize(("first", "second"), [("sudo", ""), ("", "sudo")])
+@pytest.mark.long_after(1)
+def test_replica_does_not_start_empty_when_sudo_is_added_or_left_out(
+    machine: Machine, first: str, second: str
+) -> None:
+    replica = machine.spawn("ann", f"{first} sh -c 'echo $$; exec {FIRST} -w'")
+    pid = replica.stdout.readline().strip()
+    assert "connected." in replica.stdout.readline()
+    machine.run("ann", "concoord call increment")
+    machine.run("root", f"kill -9 {pid}")
+    replica.wait()
+    refusal = machine.run("ann", f"{second} {FIRST} -w 2>&1", code=2)
+    assert "start the replica as the same user as before" in refusal
+
+
 def test_container_that_shares_only_the_network_needs_a_token(machine: Machine) -> None:
     machine.start("root", FIRST)
     machine.run("ann", "sudo concoord call increment")

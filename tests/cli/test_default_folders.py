@@ -275,6 +275,28 @@ def test_folder_of_2_4_is_found_by_any_of_its_classes(host: Host) -> None:
     host.down()
 
 
+@pytest.mark.parametrize("is_named", [True, False])
+def test_start_is_refused_if_its_classes_have_their_data_elsewhere(host, is_named: bool) -> None:
+    folder = host.folder / "named" if is_named else host.state / "14000"
+    place = ["--data-dir", folder] if is_named else []
+    host.up(0, "-obank.Account", *place)
+    assert host.call("add", "[5]") == "5"
+    host.down()
+    host.environment["XDG_STATE_HOME"] = str(host.folder / "other")
+    for options in (["-obank", "-p14000"], ["-obank.Account"], []):
+        refused = host.run("replica", "-a", host.host, *options)
+        assert (refused.returncode, f"with --data-dir {folder}." in refused.stderr) == (2, True)
+
+    host.up(0, MAP)
+    host.down()
+    host.up(0, "-obank.Account", "--data-dir", folder)
+    assert host.call("add", "[5]") == "10"
+    host.down()
+    shutil.rmtree(folder)
+    host.up(0, "-obank.Account")
+    assert host.call("add", "[5]") == "5"
+
+
 def test_backup_is_restored_to_disk(host: Host) -> None:
     host.up(0, COUNTER)
     host.call("increment")

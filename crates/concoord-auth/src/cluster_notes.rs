@@ -7,6 +7,8 @@
 //! `FILE.clusters`. If that can't be written, as with a mounted secret, the notes are below
 //! `/var/tmp/concoord-UID`. They grant nothing: they only choose the cluster of a new token.
 //!
+//! The notes also tell a replica that has lost its `--data-dir` that its classes have data elsewhere.
+//!
 //! # A note
 //!
 //! ```text
@@ -14,12 +16,14 @@
 //! address 127.0.0.1:14000
 //! folder /var/lib/concoord       if the replica has a data folder
 //! signer /tmp/concoord-dev/keys  if the cluster has another key file
+//! class bank.Account             for each class by which a later start may look for the data folder
 //! ```
 //!
 //! A replica locks its note while it runs. A note counts while it is locked, or while its data folder
 //! exists. Each note has a random name and never changes, so replicas that start at once need no
 //! further lock.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::fchown;
@@ -45,6 +49,8 @@ pub struct ClusterNote {
     pub folder: Option<PathBuf>,
     /// The key file that signs the cluster's tokens, if it is not the one that has this note.
     pub signer: Option<PathBuf>,
+    /// The classes by which a later start may look for the data folder.
+    pub classes: BTreeSet<String>,
 }
 
 /// The note of a running replica.
@@ -93,13 +99,7 @@ impl ClusterNote {
     /// # Errors
     /// If there are notes that can't be read.
     pub fn all_of(key_file: &Path) -> io::Result<Vec<Self>> {
-        let (user, mut found) = (User::current(), Vec::<Found>::new());
-        for notes in folders_of_notes(key_file, &user)? {
-            // No replica writes to a folder that another user may have prepared.
-            if check_path(&notes, &user).is_ok() {
-                found.extend(read_notes(&notes)?);
-            }
-        }
+        let mut found = Found::all_of(key_file)?;
         found.retain(|it| it.is_running || it.has_data());
         let mut found = Vec::from_iter(found.into_iter().map(|it| it.note));
         found.sort_by(|a, b| (a.cluster, &a.address).cmp(&(b.cluster, &b.address)));
@@ -107,21 +107,33 @@ impl ClusterNote {
         Ok(found)
     }
 
+    /// Returns the notes of the stopped replicas whose data folders may still exist.
+    ///
+    /// # Errors
+    /// If there are notes that can't be read.
+    pub fn of_stopped_replicas(key_file: &Path) -> io::Result<Vec<Self>> {
+        let found = Found::all_of(key_file)?.into_iter();
+        Ok(found.filter(|it| !it.is_running && it.has_data()).map(|it| it.note).collect())
+    }
+
     fn to_text(&self) -> String {
         let mut text = format!("cluster {:016x}\naddress {}\n", self.cluster, self.address);
         for (name, path) in [("folder", &self.folder), ("signer", &self.signer)] {
             text.extend(path.iter().map(|path| format!("{name} {}\n", path.display())));
         }
+        text.extend(self.classes.iter().map(|class| format!("class {class}\n")));
         text
     }
 
     fn parse(text: &str) -> Option<Self> {
         let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
+        let classes = text.lines().filter_map(|line| line.strip_prefix("class "));
         Some(Self {
             cluster: u64::from_str_radix(field("cluster ")?, 16).ok()?,
             address: field("address ")?.into(),
             folder: field("folder ").map(PathBuf::from),
             signer: field("signer ").map(PathBuf::from),
+            classes: classes.map(String::from).collect(),
         })
     }
 }
@@ -134,6 +146,18 @@ struct Found {
 }
 
 impl Found {
+    fn all_of(key_file: &Path) -> io::Result<Vec<Self>> {
+        let user = User::current();
+        let mut found = Vec::new();
+        for notes in folders_of_notes(key_file, &user)? {
+            // No replica writes to a folder that another user may have prepared.
+            if check_path(&notes, &user).is_ok() {
+                found.extend(read_notes(&notes)?);
+            }
+        }
+        Ok(found)
+    }
+
     /// Whether the note has a data folder that may still exist.
     fn has_data(&self) -> bool {
         self.note.folder.as_ref().is_some_and(|folder| folder.try_exists().unwrap_or(true))
@@ -183,7 +207,8 @@ mod tests {
         let (keys, data) = (home.path().join("keys"), home.path().join("data"));
         let add = |cluster, folder: Option<&PathBuf>| {
             let (address, folder) = ("127.0.0.1:14000".into(), folder.cloned());
-            ClusterNote { cluster, address, folder, signer: None }.add_to(&keys).unwrap()
+            let classes = BTreeSet::new();
+            ClusterNote { cluster, address, folder, signer: None, classes }.add_to(&keys).unwrap()
         };
         let clusters =
             || Vec::from_iter(ClusterNote::all_of(&keys).unwrap().iter().map(|it| it.cluster));

@@ -11,6 +11,7 @@ mod reload;
 mod replica_process;
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -250,6 +251,7 @@ async fn note_cluster(cluster: &DevCluster) -> Result<Option<HeldNote>, Failure>
         address: status.replica.address.to_string(),
         folder: None,
         signer: Some(cluster.key_file()),
+        classes: BTreeSet::new(),
     };
     Ok(note.add_to(&Credentials::Default.path()).ok())
 }

@@ -2,9 +2,9 @@
 
 mod class_options;
 mod class_spelling;
-mod default_folders;
 mod folder_choice;
 mod heap_trimming;
+mod known_folders;
 mod ready_notice;
 mod running_cluster;
 mod stop_signals;
@@ -349,7 +349,7 @@ fn configure_and_serve(
         has_class: !given.is_empty(),
         may_create: may_create(options, None),
     });
-    let (endpoint, place) = open_place(options, to_join.as_ref(), &given, backup.as_ref())?;
+    let (endpoint, place) = open_place(options, &key_file, to_join.as_ref(), &given, backup.as_ref())?;
     if backup.is_none() {
         refuse_format1(&place, &endpoint.address)?;
     }
@@ -460,6 +460,7 @@ fn end_with_parent(parent: i32) -> Result<(), Failure> {
 /// Opens the port, and chooses where the data is. `given` are the classes of `-o`.
 fn open_place(
     options: &Options,
+    key_file: &Path,
     to_join: Option<&ClusterToJoin<'_>>,
     given: &[String],
     backup: Option<&Backup>,
@@ -481,7 +482,9 @@ fn open_place(
     let is_listed = endpoint.is_in(boot);
     let start = Start {
         classes: &classes,
+        key_file,
         needs_disk: options.writetodisk || backup.is_some(),
+        restores: backup.is_some(),
         #[cfg(feature = "etcd")]
         serves_etcd: options.etcd.is_served(),
         #[cfg(not(feature = "etcd"))]

@@ -329,6 +329,7 @@ impl Driver {
         if let Some(note) = &mut self.cluster_note {
             note.follow(&self.replica.borrow());
         }
+        self.own_note.follow(&self.replica.borrow());
         self.clients.flush();
         // A client may wait for one of the steps.
         if !self.clients.is_empty() || self.replica.borrow().leads() {

@@ -1,7 +1,8 @@
 //! Where a replica keeps its data if it has neither `--data-dir` nor `--in-memory`.
 //!
 //! 1. It continues with the default folder that fits, so that no restart serves an empty cluster. It
-//!    refuses to start if that folder belongs to another cluster than `-b`, or to the caller of sudo.
+//!    refuses to start if that folder belongs to another cluster than `-b`. It also refuses if only a
+//!    folder elsewhere fits, as after a start with `--data-dir`, with sudo, or with another home folder.
 //! 2. If none fits, a replica that joins does as its cluster does.
 //! 3. A replica that founds a cluster takes a new default folder. The exception is the command of the
 //!    original tutorial, which keeps its counters in memory.
@@ -15,9 +16,9 @@ use concoord_protocol::address::Address;
 use concoord_protocol::message::StorageMode;
 use concoord_server::node::config::ReplicaConfig;
 use concoord_server::old_versions::format1;
-use concoord_server::storage::stored_class;
+use concoord_server::storage::{shell_word, stored_class};
 
-use super::default_folders::{self, DefaultFolder};
+use super::known_folders::{self, KnownFolder};
 use super::running_cluster::RunningCluster;
 use super::waiting::ClusterToJoin;
 use crate::exit::{Exit, Failure};
@@ -51,11 +52,15 @@ impl DataPlace {
 }
 
 /// What the command says about the replica.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Start<'a> {
     /// The classes of `-o` and of the backup.
     pub(super) classes: &'a [String],
+    pub(super) key_file: &'a Path,
     /// Whether it has `-w`, or restores a backup.
     pub(super) needs_disk: bool,
+    /// Whether it restores a backup, and so asks for a new cluster.
+    pub(super) restores: bool,
     /// Whether it serves etcd's API, whose keys are no counters.
     pub(super) serves_etcd: bool,
     /// Whether neither an option nor `-b` names its port.
@@ -74,26 +79,21 @@ impl Start<'_> {
     ) -> Result<DataPlace, Failure> {
         let port = endpoint.listening.port();
         // The folder of a running replica fits no start that may take any port.
-        let is_candidate = |it: &DefaultFolder| {
+        let is_candidate = |it: &KnownFolder| {
             if self.may_take_any_port { it.is_stopped() } else { it.port == port }
         };
         loop {
-            let mut folders = DefaultFolder::all()?;
+            let mut folders = KnownFolder::defaults()?;
             folders.retain(is_candidate);
             if let Some(folder) = self.fitting(&mut folders, cluster.as_ref())? {
                 return continue_with(folder, endpoint);
             }
-            let mut of_caller = DefaultFolder::of_sudo_caller()?;
-            of_caller.retain(is_candidate);
-            if let Some(folder) = self.fitting(&mut of_caller, cluster.as_ref())? {
-                return Err(Failure::usage(format!(
-                    "{} fits this command, but a replica under sudo uses the folders of root. Run it \
-                     without sudo, or name a data folder with --data-dir",
-                    folder.describe()
-                )));
+            let mut others = self.other_folders(&endpoint.address, cluster.is_some())?;
+            if let Some(folder) = self.fitting(&mut others, cluster.as_ref())? {
+                return Err(refuse_elsewhere(folder));
             }
             // Only the cluster can tell whether it writes to disk, and whether a folder is its own.
-            let has_folders = !folders.is_empty() || !of_caller.is_empty();
+            let has_folders = !folders.is_empty() || !others.is_empty();
             let is_certain = cluster.is_some() || self.needs_disk && !has_folders;
             if let Some(awaited) = self.awaited.filter(|_| !is_certain) {
                 cluster = Some(awaited.wait(endpoint)?);
@@ -104,12 +104,23 @@ impl Start<'_> {
                     for other in folders.iter().filter(|it| it.port == port) {
                         note(format!("{} has other classes, and is not used.", other.describe()));
                     }
-                    DataPlace::DefaultFolder(default_folders::unused(port)?)
+                    DataPlace::DefaultFolder(known_folders::unused(port)?)
                 }
                 StorageMode::Memory => DataPlace::Memory,
                 StorageMode::OnlyCounters => DataPlace::OnlyCounters,
             });
         }
+    }
+
+    /// Returns the folders elsewhere that this start may have been meant for.
+    fn other_folders(&self, own: &Address, joins: bool) -> Result<Vec<KnownFolder>, Failure> {
+        if self.restores {
+            return Ok(Vec::new());
+        }
+        let mut others = KnownFolder::others(self.key_file, own)?;
+        // A replica that joins on a free port is a new member.
+        others.retain(|it| if self.may_take_any_port { !joins } else { it.port == own.port() });
+        Ok(others)
     }
 
     /// Returns where a replica without a folder keeps its data.
@@ -127,9 +138,9 @@ impl Start<'_> {
     /// Returns the one folder that this start continues with.
     fn fitting<'f>(
         &self,
-        folders: &'f mut [DefaultFolder],
+        folders: &'f mut [KnownFolder],
         cluster: Option<&RunningCluster>,
-    ) -> Result<Option<&'f DefaultFolder>, Failure> {
+    ) -> Result<Option<&'f KnownFolder>, Failure> {
         let is_in_memory = cluster.is_some() && self.mode(cluster) != StorageMode::Disk;
         let names = match cluster {
             Some(cluster) if self.classes.is_empty() => std::slice::from_ref(&cluster.class),
@@ -160,7 +171,16 @@ impl Start<'_> {
     }
 }
 
-fn refuse_other_cluster(folder: &DefaultFolder, cluster: &RunningCluster) -> Result<(), Failure> {
+fn refuse_elsewhere(folder: &KnownFolder) -> Failure {
+    Failure::usage(format!(
+        "{} has the data that fits this command. To continue with it, start the replica as the same \
+         user as before, with --data-dir {}. For a new cluster, name another folder with --data-dir",
+        folder.describe(),
+        shell_word(&folder.path)
+    ))
+}
+
+fn refuse_other_cluster(folder: &KnownFolder, cluster: &RunningCluster) -> Result<(), Failure> {
     let Some(other) = folder.cluster.filter(|id| *id != cluster.id) else { return Ok(()) };
     Err(Failure::usage(format!(
         "{} has the data of cluster {other}, but -b answers for cluster {}. To join that one, move \
@@ -171,8 +191,8 @@ fn refuse_other_cluster(folder: &DefaultFolder, cluster: &RunningCluster) -> Res
     )))
 }
 
-fn continue_with(folder: &DefaultFolder, endpoint: &mut Endpoint) -> Result<DataPlace, Failure> {
-    let DefaultFolder { path, port, .. } = folder;
+fn continue_with(folder: &KnownFolder, endpoint: &mut Endpoint) -> Result<DataPlace, Failure> {
+    let KnownFolder { path, port, .. } = folder;
     if *port != endpoint.listening.port() {
         endpoint.move_to(*port).map_err(|Failure { exit, .. }| {
             let text = format!(

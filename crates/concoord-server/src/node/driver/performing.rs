@@ -36,7 +36,6 @@ impl Driver {
             }
             Action::View(view) => {
                 self.members_file.iter().for_each(|file| file.note(&view));
-                self.own_note.set(view.cluster);
                 self.audit.change("members", &members_as_json(&view));
             }
             Action::NewCluster(cluster) => {

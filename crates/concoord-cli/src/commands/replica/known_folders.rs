@@ -1,57 +1,70 @@
-//! The default data folders of this user.
+//! The data folders that a replica without `--data-dir` knows.
 //!
-//! They are `concoord/PORT` in the user's folder for state, and `PORT-2`, `PORT-3` and so on for further
-//! clusters on that port. Their names depend neither on the current folder nor on the IP address, which
-//! may both change. Under sudo, the folders are in root's home, since the caller could not use files
-//! that root has written.
+//! Its *default* folders are `concoord/PORT` in the user's folder for state, and `PORT-2`, `PORT-3` and
+//! so on for further clusters on that port. Their names depend neither on the current folder nor on the
+//! IP address, which may both change. Under sudo, the folders are in root's home, since the caller could
+//! not use files that root has written.
+//!
+//! It knows of other folders from the [notes](ClusterNote) beside its key file, which are the same with
+//! and without sudo.
 
 use std::collections::BTreeSet;
 use std::env;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use concoord_auth::User;
+use concoord_auth::ClusterNote;
+use concoord_protocol::address::Address;
 use concoord_protocol::view::ClusterId;
 use concoord_server::storage::{FolderCluster, create_folder, is_unlocked, stored_class};
-use rustix::process::geteuid;
 
 use crate::exit::{Exit, Failure};
 
 /// The user's folder for state, below the home folder.
 const STATE: &str = ".local/state";
 
-/// A default folder that belongs to a cluster.
-pub(super) struct DefaultFolder {
+/// A data folder that belongs to a cluster.
+pub(super) struct KnownFolder {
     pub(super) path: PathBuf,
     pub(super) port: u16,
     /// `None` until a folder without the file `cluster` was opened.
     pub(super) cluster: Option<ClusterId>,
     classes: BTreeSet<String>,
-    /// False for the folder of another user, in which no file of this one may appear.
-    may_open: bool,
 }
 
-impl DefaultFolder {
-    /// Returns the folders of all ports, in the order of their names.
-    pub(super) fn all() -> Result<Vec<Self>, Failure> {
-        Self::all_in(parent())
-    }
-
-    /// Returns the folders of the user who has called sudo, if this process does not use them.
-    pub(super) fn of_sudo_caller() -> Result<Vec<Self>, Failure> {
-        let caller = (User::current_uid() != geteuid().as_raw()).then(User::current);
-        let theirs = caller.and_then(|it| it.home).map(|home| home.join(STATE).join("concoord"));
-        let folders = Self::all_in(theirs.filter(|it| parent().as_ref() != Some(it)))?;
-        Ok(folders.into_iter().map(|it| Self { may_open: false, ..it }).collect())
-    }
-
-    fn all_in(parent: Option<PathBuf>) -> Result<Vec<Self>, Failure> {
-        let Some(parent) = parent.filter(|parent| parent.is_dir()) else { return Ok(Vec::new()) };
+impl KnownFolder {
+    /// Returns the default folders of all ports, in the order of their names.
+    pub(super) fn defaults() -> Result<Vec<Self>, Failure> {
+        let Some(parent) = parent().filter(|it| it.is_dir()) else { return Ok(Vec::new()) };
         let paths = parent.read_dir().and_then(|files| files.map(|it| Ok(it?.path())).collect());
         let paths: BTreeSet<PathBuf> = paths.map_err(|error| {
             let text = format!("{} can't be read: {error}. {OTHER_PLACES}", parent.display());
             Failure::new(Exit::Storage, text)
         })?;
         Ok(paths.into_iter().filter_map(Self::at).collect())
+    }
+
+    /// Returns the other folders in which stopped replicas with this key file and this host name or IP
+    /// address have their data.
+    pub(super) fn others(key_file: &Path, own: &Address) -> Result<Vec<Self>, Failure> {
+        let notes = ClusterNote::of_stopped_replicas(key_file).map_err(|error| {
+            let path = key_file.display();
+            let text = format!("the clusters of {path} can't be listed: {error}. {OTHER_PLACES}");
+            Failure::new(Exit::Storage, text)
+        })?;
+        let defaults = parent().and_then(|it| it.canonicalize().ok());
+        let folders = notes.into_iter().filter_map(|note| Self::noted(note, own));
+        Ok(folders.filter(|it| it.path.parent() != defaults.as_deref()).collect())
+    }
+
+    fn noted(note: ClusterNote, own: &Address) -> Option<Self> {
+        let ClusterNote { cluster, address, folder, classes, .. } = note;
+        let path = folder?;
+        let address = address.parse::<Address>().ok().filter(|it| has_same_host(it, own))?;
+        let port = address.port();
+        // Only root can look into the folders of root.
+        let has_replica = path.join("identity").try_exists().unwrap_or(true);
+        let cluster = Some(ClusterId(cluster));
+        (has_replica && !classes.is_empty()).then_some(Self { path, port, cluster, classes })
     }
 
     fn at(path: PathBuf) -> Option<Self> {
@@ -62,7 +75,7 @@ impl DefaultFolder {
         let mut classes = classes.unwrap_or_default();
         classes.extend(stored_class(&path));
         let is_used = cluster.is_some() || !classes.is_empty();
-        is_used.then_some(Self { path, port, cluster, classes, may_open: true })
+        is_used.then_some(Self { path, port, cluster, classes })
     }
 
     /// Returns whether no replica runs in it. A folder that was copied or set up by hand may have no lock
@@ -74,7 +87,7 @@ impl DefaultFolder {
     /// Returns whether its cluster was given any of these classes. A name may also stand for a module
     /// that no longer loads.
     pub(super) fn has_any(&mut self, names: &[String]) -> Result<bool, Failure> {
-        if self.may_open && self.cluster.is_none() && !self.knows_any(names) && self.is_stopped() {
+        if self.cluster.is_none() && !self.knows_any(names) && self.is_stopped() {
             let recovered = FolderCluster::recover(&self.path).map_err(|error| {
                 let path = self.path.display();
                 let text = format!(
@@ -104,6 +117,14 @@ impl DefaultFolder {
     }
 }
 
+fn has_same_host(one: &Address, other: &Address) -> bool {
+    match (one, other) {
+        (Address::Ip(one), Address::Ip(other)) => one.ip() == other.ip(),
+        (Address::Name(one, _), Address::Name(other, _)) => one == other,
+        (Address::Ip(_), Address::Name(..)) | (Address::Name(..), Address::Ip(_)) => false,
+    }
+}
+
 const OTHER_PLACES: &str =
     "Name a data folder with --data-dir, or use --in-memory if the data may be lost";
 
@@ -117,7 +138,7 @@ pub(super) fn unused(port: u16) -> Result<PathBuf, Failure> {
     })?;
     let mut path = parent.join(port.to_string());
     let mut number = 1;
-    while DefaultFolder::at(path.clone()).is_some() {
+    while KnownFolder::at(path.clone()).is_some() {
         number += 1;
         path = parent.join(format!("{port}-{number}"));
     }
