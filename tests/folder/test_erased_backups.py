@@ -160,6 +160,23 @@ def test_erasure_is_refused_if_a_backup_cannot_be_rewritten(
     assert project.output(OPEN + "print(erase('da'))") == "True"
 
 
+@pytest.mark.usefixtures("backup")
+def test_erasure_is_completed_after_a_full_disk_and_a_kill(project: Project) -> None:
+    names = project.data / "concoord-open/erased"
+    log = project.data / "concoord-open/log"
+    with project.running(OPEN) as program:
+        assert program.ask("db.count(User)") == "2"
+        names.symlink_to("/dev/full")
+        assert program.ask("erase('da')") == "True"
+        # No checkpoint may let the log forget the erasure.
+        until(lambda: "the log grows until there is space" in log.read_text())
+        program.process.kill()
+        project.kill_replica()
+    names.unlink()
+    project.output(OPEN)
+    assert files_with(project, "secret-1") == set()
+
+
 @pytest.mark.parametrize("seed", range(2))
 def test_erasure_is_completed_after_kills(project: Project, backup: Path, seed: int) -> None:
     """The first kill follows the reply, and the second may hit the rewriting of a backup."""

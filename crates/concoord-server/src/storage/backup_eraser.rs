@@ -2,8 +2,8 @@
 //!
 //! 1. Before an erasure enters the log, [`BackupEraser::check`] refuses it if a backup can't be
 //!    rewritten.
-//! 2. Once it has taken effect, [`BackupEraser::note`] adds the names to a list on disk. That happens
-//!    before the next checkpoint, so after a crash either the list or the log has them.
+//! 2. Once it has taken effect, [`BackupEraser::note`] adds the names to a list on disk. No
+//!    checkpoint is written until that has succeeded, so after a crash either the list or the log has them.
 //! 3. A minute later, and when the replica stops, each backup from before the erasure is replaced by
 //!    one without these objects. So many erasures share one pass over the backups.
 //! 4. Then the names leave the list. After a crash, step 3 is repeated, which does no harm.
@@ -103,17 +103,14 @@ impl BackupEraser {
     pub(crate) fn note(&self, erased: &Erased) {
         if KeptCopies::has_any(&self.folder) {
             lock(&self.unlisted).push(erased.clone());
-            if let Err(error) = self.extend_list() {
-                tracing::error!(
-                    "an erasure can't be noted for the automatic backups: {error}. If this replica \
-                     stops before there is space, erase the object again"
-                );
-            }
+            // The next checkpoint tries again, and reports the error.
+            drop(self.extend_list());
             self.has_news.notify_one();
         }
     }
 
-    fn extend_list(&self) -> io::Result<()> {
+    /// Persists the noted erasures that the list still lacks.
+    pub(crate) fn extend_list(&self) -> io::Result<()> {
         let mut unlisted = lock(&self.unlisted);
         unlisted.iter().try_for_each(|erased| self.append(erased))?;
         unlisted.clear();

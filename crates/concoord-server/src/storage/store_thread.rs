@@ -137,11 +137,12 @@ pub(crate) struct StoreThread {
 }
 
 impl StoreThread {
-    /// Starts the thread. It calls `prepare` before each checkpoint, and then `stored` with its index.
+    /// Starts the thread. It calls `prepare` before each checkpoint, and then `stored` with its index. A
+    /// failure of `prepare` is a failure of the checkpoint.
     pub(crate) fn start(
         store: Store,
         (reserve, margin): (Option<Arc<Reserve>>, Option<u64>),
-        prepare: impl Fn() + Send + 'static,
+        prepare: impl Fn() -> io::Result<()> + Send + 'static,
         stored: impl Fn(u64) + Send + 'static,
         inbox: Inbox,
     ) -> io::Result<Self> {
@@ -181,7 +182,7 @@ struct Writer {
     shared: SharedStore,
     margin: Option<u64>,
     requests: Receiver<StoreAction>,
-    prepare: Box<dyn Fn() + Send>,
+    prepare: Box<dyn Fn() -> io::Result<()> + Send>,
     released: Cell<Instant>,
 }
 
@@ -233,8 +234,10 @@ impl Writer {
     fn commit(&self, checkpoint: &Checkpoint, stored: &dyn Fn(u64)) -> Result<(), StoreError> {
         let mut was_full = false;
         let summaries = loop {
-            (self.prepare)();
-            let committed = self.write(|store| commit(store, checkpoint));
+            let committed = self.write(|store| {
+                (self.prepare)().map_err(|error| store_error(&error))?;
+                commit(store, checkpoint)
+            });
             self.measure(committed.as_ref().err());
             match committed {
                 Err(error @ StoreError::Full(_)) if !std::mem::replace(&mut was_full, true) => {
@@ -306,8 +309,11 @@ impl Writer {
 
 /// Writes a checkpoint, unless a fail point says otherwise.
 pub(super) fn commit(store: &Store, checkpoint: &Checkpoint) -> Result<Summaries, StoreError> {
-    maybe_fail("commit", Kind::Store).map_err(|error| {
-        (if is_full(&error) { StoreError::Full } else { StoreError::Failed })(error.to_string())
-    })?;
+    maybe_fail("commit", Kind::Store).map_err(|error| store_error(&error))?;
     store.commit(checkpoint)
+}
+
+fn store_error(error: &io::Error) -> StoreError {
+    let text = error.to_string();
+    if is_full(error) { StoreError::Full(text) } else { StoreError::Failed(text) }
 }

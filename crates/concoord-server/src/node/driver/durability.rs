@@ -2,6 +2,7 @@
 
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use concoord_core::format::durable::Recovered;
 use concoord_core::replica::Replica;
@@ -16,7 +17,7 @@ use crate::node::config::ReplicaConfig;
 use crate::node::inbox::Inbox;
 use crate::node::run_error::RunError;
 use crate::storage::{
-    FolderOwner, LogSize, Storage, StorageError, StorageEvent, StoreThread, Unlocked,
+    BackupEraser, FolderOwner, LogSize, Storage, StorageError, StorageEvent, StoreThread, Unlocked,
 };
 
 /// The data folder of a durable replica. It outlives the incarnations of the replica.
@@ -60,6 +61,7 @@ impl Disk {
     pub(super) fn start_store(
         &self,
         history: Option<&History>,
+        backups: Option<Arc<BackupEraser>>,
         margin: Option<u64>,
         inbox: &Inbox,
     ) -> io::Result<StoreThread> {
@@ -67,14 +69,17 @@ impl Disk {
             return StoreThread::start(
                 Store::in_memory(),
                 (None, None),
-                || {},
+                || Ok(()),
                 |_| {},
                 inbox.clone(),
             );
         };
-        // After a checkpoint, no restart produces the records before it again.
+        // After a checkpoint, no restart produces the records and erasures before it again.
         let sync = history.map(History::syncer);
-        let prepare = move || sync.iter().for_each(|sync| sync());
+        let prepare = move || {
+            sync.iter().for_each(|sync| sync());
+            backups.as_deref().map_or(Ok(()), BackupEraser::extend_list)
+        };
         let (store, reserve) = (storage.store().clone(), Some(storage.reserve()));
         StoreThread::start(store, (reserve, margin), prepare, storage.truncator(), inbox.clone())
     }

@@ -64,7 +64,7 @@ impl Driver {
         let loaded = Loaded::open(config, disk, backup, has_cluster, &inbox).await?;
         let member = Member { process: process.clone(), ..own_member(endpoint, config, disk)? };
         let core = loaded.core_config(config, member, (disk, members_file), rejoin)?;
-        let Loaded { hosting, worker, local_code, recovered, restored, history, store } = loaded;
+        let Loaded { hosting, worker, local_code, recovered, restored, history, backups, store } = loaded;
         let replica = match restored {
             Some(restored) => restored_replica(core, hosting, restored),
             None => create_replica(core, hosting, recovered, config.join_names.is_some())?,
@@ -79,8 +79,6 @@ impl Driver {
 
         let monitor = open_monitor(disk, &inbox)?;
         let replica = Rc::new(RefCell::new(replica));
-        let folder = disk.storage.as_ref().map(Storage::path);
-        let backups = folder.map(|it| BackupEraser::new(it, &config.key_file));
         let handle = ReplicaHandle::new(Rc::clone(&replica), inbox.clone(), backups.clone());
         let archiver = start_archiver(config, endpoint, &store)?;
         let metrics =
@@ -136,6 +134,7 @@ struct Loaded {
     recovered: Option<Recovered>,
     restored: Option<Restored>,
     history: Option<Rc<History>>,
+    backups: Option<Arc<BackupEraser>>,
     store: StoreThread,
 }
 
@@ -188,7 +187,9 @@ impl Loaded {
             refuse_emptied_folder(config)?;
         }
         let history = disk.start_history(config)?;
-        let store = disk.start_store(history.as_deref(), config.disk_margin, inbox)?;
+        let folder = disk.storage.as_ref().map(Storage::path);
+        let backups = folder.map(|it| BackupEraser::new(it, &config.key_file));
+        let store = disk.start_store(history.as_deref(), backups.clone(), config.disk_margin, inbox)?;
         let restored = match restoring {
             Some(it) => Some(it.finish(recovered.take(), config, &store.shared).await?),
             None => None,
@@ -203,7 +204,7 @@ impl Loaded {
                 worker = Some(started);
             }
         }
-        Ok(Self { hosting, worker, local_code, recovered, restored, history, store })
+        Ok(Self { hosting, worker, local_code, recovered, restored, history, backups, store })
     }
 }
 
