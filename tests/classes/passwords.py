@@ -85,7 +85,7 @@ class Desk:
         return concoord.get(Desk, name).echo(value)
 
     def log_in(self, user: str, password: pydantic.SecretStr | None) -> None:
-        pass
+        concoord.get(Desk, "checker").echo(password)
 
     def hang_up(self, ring: Ring) -> None:
         pass

@@ -7,6 +7,7 @@ import itertools
 import json
 import subprocess
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
 import pydantic
@@ -17,8 +18,10 @@ from support.tokens import key_client
 from support.waiting import until
 
 import concoord
+from concoord.exception import JobFailedError
 from concoord.object.jobs import Jobs as HostedJobs
-from concoord.proxy import Jobs, Lock, Map, Queue
+from concoord.object.schedule import Schedule as HostedSchedule
+from concoord.proxy import Jobs, Lock, Map, Queue, Schedule
 from concoord.testing import Cluster
 
 if TYPE_CHECKING:
@@ -32,7 +35,8 @@ MASK = "**********"
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     options = ["--slow-call=1ms"]
-    with Cluster(3, [Member, Desk, HostedJobs], durable=True, options=options) as cluster:
+    classes = [Member, Desk, HostedJobs, HostedSchedule]
+    with Cluster(3, classes, durable=True, options=options) as cluster:
         yield cluster
 
 
@@ -134,6 +138,40 @@ def test_folder_shows_a_password_in_no_history_watch_or_log(tmp_path: Path, capf
     assert [it for it in shown if PASSWORD in it] == []
 
 
+@pytest.mark.parametrize("level", ["INFO", "DEBUG"])
+def test_job_worker_logs_exception_texts_only_for_debugging(cluster, db, caplog, level) -> None:
+    caplog.set_level(level, "concoord.jobs")
+    jobs = Jobs(session=db, name=level)
+
+    def reject(password):
+        raise ExceptionGroup("several", [KeyError(password)])
+
+    @jobs.task(max_attempts=2, backoff=0.001)
+    def log_in(job, password):
+        job.step("reject", reject, password)
+
+    with jobs.worker(), pytest.raises(JobFailedError):
+        log_in.start(PASSWORD, id="ada").result()
+    assert "try 1 of the step 'reject' has failed" in caplog.text
+    assert caplog.text.count("\nKeyError" if level == "INFO" else "| KeyError") >= 2
+    assert (PASSWORD in caplog.text) == (level == "DEBUG")
+    assert PASSWORD in output("jobs", "show", level, "ada", "-b", cluster.address)
+
+
+def test_schedule_logs_no_text_of_an_exception(db, caplog) -> None:
+    schedule = Schedule(session=db, name="logins")
+
+    def log_in(run):
+        db.get(Member, "scheduled").reject(PASSWORD)
+
+    with ThreadPoolExecutor() as pool, contextlib.closing(schedule):
+        schedule.set_rule(every=0.05)
+        pool.submit(schedule.run_forever, log_in, max_failures=2, retry_delay=0)
+        until(lambda: "will not be tried again" in caplog.text)
+    assert "will be tried again" in caplog.text
+    assert ("KeyError" in caplog.text, PASSWORD in caplog.text) == (True, False)
+
+
 def calls(db: concoord.Session, cls: type, name: str) -> list[tuple]:
     return [(it.method, it.args, it.value) for it in db.history(cls, name)][::-1]
 
@@ -196,6 +234,7 @@ def test_arguments_that_may_become_secrets_are_not_recorded(db, url) -> None:
         watched = [args for _, args, _ in itertools.islice(changes, 4)]
     recorded = [args for _, args, _ in calls(db, Desk, "json")]
     assert watched == recorded == [(), (), (1,), ()]
+    assert calls(db, Desk, "checker") == [("echo", (), None)] * 2
 
 
 @pytest.mark.parametrize(("right", "args"), [("read", ()), ("call", ()), ("admin", (1,))])

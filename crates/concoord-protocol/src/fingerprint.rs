@@ -96,22 +96,24 @@ impl Fingerprint {
         (format!("{RECORDED}{class}"), words.join(" "))
     }
 
-    /// Returns whether a method of a hosted class has `@concoord.unrecorded`.
+    /// Returns whether the values of a hosted call stay hidden whatever marks its class has, and so do
+    /// the values of the calls that it makes.
+    ///
+    /// That holds for a method with `@concoord.unrecorded`, and for one whose arguments may become secret
+    /// types, since a caller may pass a plain text for such a type.
     #[must_use]
     pub fn is_unrecorded(&self, class: &str, method: &str) -> bool {
-        self.marks(UNRECORDED, class).any(|word| word == ALL || word == name_in_python(method))
+        let name = name_in_python(method);
+        let has_secrets = |word: &str| word.strip_prefix(WITH_SECRETS) == Some(name);
+        self.marks(UNRECORDED, class).any(|word| word == ALL || word == name)
+            || self.marks(RECORDED, class).any(has_secrets)
     }
 
     /// Returns whether the history and watches may show the values of a call of a hosted class.
-    ///
-    /// A caller may pass a plain text for a secret type. So a call is not recorded if its arguments may
-    /// become such types.
     #[must_use]
     pub fn is_recorded(&self, class: &str, method: &str) -> bool {
-        let (marks, name) = (|| self.marks(RECORDED, class), name_in_python(method));
-        marks().any(|word| word == ALL || word == name)
+        self.marks(RECORDED, class).any(|word| word == ALL || word == name_in_python(method))
             && !self.is_unrecorded(class, method)
-            && !marks().any(|word| word.strip_prefix(WITH_SECRETS) == Some(name))
     }
 
     /// Returns the words of the entry whose name consists of `prefix` and `class`. Each hosted call

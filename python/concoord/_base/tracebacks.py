@@ -40,14 +40,21 @@ def without_values(error: BaseException) -> str:
     """Format the frames and the class of an exception and of its causes, but not their texts."""
     parts: list[str] = []
     seen: set[int] = set()
-    cause: BaseException | None = error
-    while cause is not None and id(cause) not in seen:
+    waiting = [error]
+    while waiting:
+        cause = waiting.pop()
+        if id(cause) in seen:
+            continue
         seen.add(id(cause))
         summary = traceback.TracebackException(Exception, Exception(), cause.__traceback__)
         _shorten(summary)
         lines = "".join(summary.stack.format())
         parts.append(f"Traceback (most recent call last):\n{lines}{type(cause).__qualname__}\n")
-        cause = cause.__cause__ if cause.__suppress_context__ else cause.__context__
+        earlier = cause.__cause__ if cause.__suppress_context__ else cause.__context__
+        if earlier is not None:
+            waiting.append(earlier)
+        if isinstance(cause, BaseExceptionGroup):
+            waiting.extend(cause.exceptions)
     return "\nThe exception above has led to this one:\n\n".join(reversed(parts))
 
 

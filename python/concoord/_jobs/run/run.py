@@ -29,6 +29,7 @@ step instead of raising it, because a coroutine would turn a `StopIteration` int
 
 from __future__ import annotations
 
+import logging
 import asyncio
 import contextlib
 import contextvars
@@ -40,6 +41,7 @@ import threading
 import time
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
+from concoord._jobs.failure_log import WHERE_DETAILS_ARE, log_failure
 from concoord._client import tracing
 from concoord._jobs.run import branches, failures, old_versions, retries, step_threads
 from concoord._jobs.run.branches import Branch, Ending, Race
@@ -579,8 +581,8 @@ class Run:
         """Count a failed try and return True, unless its failure is final."""
         if not retries.prepare_next(self.ledger, step, error):
             return False
-        text = "%r: try %d of the step %r has failed"
-        log.warning(text, self.lease, step.tries + 1, step.name, exc_info=error)
+        text = f"{self.lease!r}: try {step.tries + 1} of the step {step.name!r} has failed"
+        log_failure(log, logging.WARNING, f"{text}. {WHERE_DETAILS_ARE}", error)
         self.ledger.add_failed_try(step, error)
         return True
 

@@ -15,6 +15,7 @@ import secrets
 import time
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from concoord._jobs.failure_log import log_failure
 from concoord._base.old_names import keep_old_name
 from concoord._base.ready_made import JOBS
 from concoord._client.background import NO_REPLY, send_in_background
@@ -312,10 +313,11 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
             else:
                 message = "%r is skipped: %d attempts have failed, died or exceeded the time limit"
                 _log.error(message, run, run.failures)
-        except TimeLimitError:
+        except TimeLimitError as error:
             # Release the run now. The cluster's own timer for the time limit can be late after an
             # election.
-            _log.exception("%r has exceeded its time limit of %g s", run, time_limit)
+            text = f"{run!r} has exceeded its time limit of {time_limit:g} s"
+            log_failure(_log, logging.ERROR, text, error)
             await run._release(0)  # noqa: SLF001 - of this package
             return
         except BaseException as error:
@@ -323,10 +325,11 @@ class ScheduleCalls(abc.ABC, Generic[Nothing]):
                 run._abandon()  # noqa: SLF001 - as above
                 raise
             if run.failures + 1 < max_failures:
-                _log.exception("%r failed, and will be tried again in %s s", run, retry_delay)
+                text = f"{run!r} failed, and will be tried again in {retry_delay} s"
+                log_failure(_log, logging.ERROR, text, error)
                 await run._release(retry_delay)  # noqa: SLF001 - as above
                 return
-            _log.exception("%r failed, and will not be tried again", run)
+            log_failure(_log, logging.ERROR, f"{run!r} failed, and will not be tried again", error)
         await run._complete()  # noqa: SLF001 - as above
 
     def give_back(self, closed: Client) -> list[Future[Any]]:

@@ -6,12 +6,14 @@ the worker does not delay these calls.
 
 from __future__ import annotations
 
+import logging
 import asyncio
 import contextlib
 import inspect
 import math
 from typing import TYPE_CHECKING, Any
 
+from concoord._jobs.failure_log import WHERE_DETAILS_ARE, log_failure
 from concoord._client import tracing
 from concoord._client.blocking import finish
 from concoord._jobs.client.fit import MisfitError, check_binding, read_arguments
@@ -180,7 +182,8 @@ async def _object(run: Run, outcome: Outcome) -> None:
         await _fail(run, FatalJobError(f"{text}. Change the task, and retry the job"))
     else:
         await _flush(run)
-        log.warning("%r is left to other workers: %s", run.lease, text)
+        message = "%r does not fit this code, and is left to other workers. %s"
+        log.warning(message, run.lease, WHERE_DETAILS_ARE)
         await run.lease.decline(failures.sendable(text))
 
 
@@ -199,7 +202,7 @@ async def _fail(run: Run, error: BaseException) -> None:
 
     Each further attempt would only replay that failure.
     """
-    log.error("%r has failed", run.lease, exc_info=error)
+    log_failure(log, logging.ERROR, f"{run.lease!r} has failed. {WHERE_DETAILS_ARE}", error)
     ledger = run.ledger
     culprits = ledger.culprits(error)
     # The error may have cancelled other steps, as in a `TaskGroup`. The next attempt runs them.
