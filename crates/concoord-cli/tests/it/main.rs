@@ -40,6 +40,7 @@ mod processes;
 mod queue_timeouts;
 mod rebuild_command;
 mod released_files;
+mod restored_queues;
 mod route53;
 mod route53_commands;
 mod shutdown;

@@ -29,7 +29,7 @@ pub(crate) const MEMORY_CAP: &str = "TEST_MEMORY_CAP";
 pub(crate) const SESSION_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// A copy of [`KEYS`]. Replicas note their members beside it, and so not in the user's home folder.
-static KEY_FILE: LazyLock<PathBuf> = LazyLock::new(|| {
+pub(crate) static KEY_FILE: LazyLock<PathBuf> = LazyLock::new(|| {
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join("replica-keys");
     KeyStore::add(&file, KEYS.ring().primary(), Place::First).unwrap();
     file
@@ -140,8 +140,13 @@ impl Host {
 
     /// Starts a new cluster from a backup and waits until it serves.
     pub(crate) fn restore(&self, file: &str, options: &[&str]) -> Replica {
+        self.spawn_restore(file, options).wait_until_serving()
+    }
+
+    /// Starts a new cluster from a backup without waiting.
+    pub(crate) fn spawn_restore(&self, file: &str, options: &[&str]) -> Replica {
         let address = SocketAddr::new(self.ip.into(), self.port_next.fetch_add(1, Relaxed));
-        Self::run(&self.env, &["snapshot", "restore", file], address, options).wait_until_serving()
+        Self::run(&self.env, &["snapshot", "restore", file], address, options)
     }
 
     fn run(

@@ -12,6 +12,7 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::unit::MethodName;
 use tokio::sync::watch;
 
+use crate::fail_point::maybe_abort;
 use crate::node::config::ReplicaConfig;
 
 /// The class of the queues.
@@ -72,6 +73,7 @@ impl HeldJobs {
     /// # Errors
     /// If a call fails. The jobs then stay held.
     pub fn pause(self, own: Bootstrap) -> Result<Vec<String>, Error> {
+        maybe_abort("restore::pause");
         let client = Client::of(own, Options { timeout: TIMEOUT, ..Options::default() });
         let mut queues =
             if self.has_schedules { scheduled_queues(&client)? } else { BTreeSet::new() };
