@@ -349,7 +349,8 @@ fn configure_and_serve(
         has_class: !given.is_empty(),
         may_create: may_create(options, None),
     });
-    let (endpoint, place) = open_place(options, &key_file, to_join.as_ref(), &given, backup.as_ref())?;
+    let (endpoint, place) =
+        open_place(options, &key_file, to_join.as_ref(), &given, backup.as_ref())?;
     if backup.is_none() {
         refuse_format1(&place, &endpoint.address)?;
     }

@@ -29,20 +29,20 @@ step instead of raising it, because a coroutine would turn a `StopIteration` int
 
 from __future__ import annotations
 
-import logging
 import asyncio
 import contextlib
 import contextvars
 import dataclasses
 import hashlib
 import inspect
+import logging
 import math
 import threading
 import time
 from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
-from concoord._jobs.failure_log import WHERE_DETAILS_ARE, log_failure
 from concoord._client import tracing
+from concoord._jobs.failure_log import WHERE_DETAILS_ARE, log_failure
 from concoord._jobs.run import branches, failures, old_versions, retries, step_threads
 from concoord._jobs.run.branches import Branch, Ending, Race
 from concoord._jobs.run.ledger import Ask, Ledger, NameWithoutContextError

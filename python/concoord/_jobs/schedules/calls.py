@@ -15,10 +15,10 @@ import secrets
 import time
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from concoord._jobs.failure_log import log_failure
 from concoord._base.old_names import keep_old_name
 from concoord._base.ready_made import JOBS
 from concoord._client.background import NO_REPLY, send_in_background
+from concoord._jobs.failure_log import log_failure
 from concoord._jobs.schedules.rules import Rule, StoredRule, read_rule, wait_seconds
 from concoord.exception import (
     AccessDeniedError,

@@ -6,17 +6,17 @@ the worker does not delay these calls.
 
 from __future__ import annotations
 
-import logging
 import asyncio
 import contextlib
 import inspect
+import logging
 import math
 from typing import TYPE_CHECKING, Any
 
-from concoord._jobs.failure_log import WHERE_DETAILS_ARE, log_failure
 from concoord._client import tracing
 from concoord._client.blocking import finish
 from concoord._jobs.client.fit import MisfitError, check_binding, read_arguments
+from concoord._jobs.failure_log import WHERE_DETAILS_ARE, log_failure
 from concoord._jobs.run import failures, step_threads
 from concoord._jobs.run.job import AsyncJob, BaseJob, Job
 from concoord._jobs.run.run import Run, current

@@ -50,7 +50,11 @@ impl OwnNote {
             address: self.address.clone(),
             folder: self.folder.clone(),
             signer: None,
-            classes: if self.has_classes { replica.class_names().collect() } else { BTreeSet::new() },
+            classes: if self.has_classes {
+                replica.class_names().collect()
+            } else {
+                BTreeSet::new()
+            },
         };
         match note.add_to(&self.key_file) {
             Ok(held) => self.held = Some(held),

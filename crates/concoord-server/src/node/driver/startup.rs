@@ -64,7 +64,8 @@ impl Driver {
         let loaded = Loaded::open(config, disk, backup, has_cluster, &inbox).await?;
         let member = Member { process: process.clone(), ..own_member(endpoint, config, disk)? };
         let core = loaded.core_config(config, member, (disk, members_file), rejoin)?;
-        let Loaded { hosting, worker, local_code, recovered, restored, history, backups, store } = loaded;
+        let Loaded { hosting, worker, local_code, recovered, restored, history, backups, store } =
+            loaded;
         let replica = match restored {
             Some(restored) => restored_replica(core, hosting, restored),
             None => create_replica(core, hosting, recovered, config.join_names.is_some())?,
@@ -189,7 +190,8 @@ impl Loaded {
         let history = disk.start_history(config)?;
         let folder = disk.storage.as_ref().map(Storage::path);
         let backups = folder.map(|it| BackupEraser::new(it, &config.key_file));
-        let store = disk.start_store(history.as_deref(), backups.clone(), config.disk_margin, inbox)?;
+        let store =
+            disk.start_store(history.as_deref(), backups.clone(), config.disk_margin, inbox)?;
         let restored = match restoring {
             Some(it) => Some(it.finish(recovered.take(), config, &store.shared).await?),
             None => None,
