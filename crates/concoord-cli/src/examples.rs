@@ -157,7 +157,7 @@ pub(crate) const EXAMPLES: &[(&str, &[Example])] = &[
                 "concoord objects edit Invoice 17 status=paid data.cents=500 --expect status=open",
             ),
             (
-                "Give values of other types in JSON",
+                "Give values in JSON",
                 "concoord objects edit Invoice 17 note:=null 'tags:=[\"late\"]' \
                  'due:={\"$date\": \"2030-06-01\"}'",
             ),

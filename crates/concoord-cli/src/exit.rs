@@ -61,7 +61,7 @@ Exit codes:
  12  lock, semaphore, elect: lost while the command ran
  13  status: replicas have diverged
  14  check: the class has problems
- 15  objects exists, jobs: there is no such object, queue or job
+ 15  objects exists, objects edit, jobs: there is no such object, queue or job
 126  lock, semaphore, elect: the command can't be run
 127  lock, semaphore, elect: there is no such command";
 

@@ -366,6 +366,9 @@ pub enum Note<'a> {
         /// Whether the values of the outcome must be left out.
         hides_outcome: bool,
     },
+    /// Takes the place of [`Note::Own`] if the step is an edit that has succeeded. The record has
+    /// this list of the edited paths as its result.
+    OwnEdit(#[serde(borrow)] Kept<'a>),
 }
 
 impl<'a> Note<'a> {

@@ -62,7 +62,7 @@ enum Action {
     Show(Show),
     /// Show which client changed an object, when, and with which outcome
     History(history::Options),
-    /// Replace values in the state of an object, all or none, and show the old and the new ones
+    /// Replace or delete values of an object, all or none, and show the old and the new ones
     ///
     /// Indexes and references are checked, but no setter or validator runs. This needs the cluster
     /// key, a folder, or the right edit.

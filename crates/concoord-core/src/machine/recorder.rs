@@ -232,6 +232,7 @@ impl Recorder {
                     Note::Own { hides_arguments, hides_outcome } => {
                         write_own(to, entry, own.take(), (hides_arguments, hides_outcome), outcome);
                     }
+                    Note::OwnEdit(changes) => write_own_edit(to, entry, own.take(), changes),
                 }
             }
             write_own(to, entry, own, (true, true), outcome);
@@ -261,6 +262,15 @@ fn write_own(
     let status = status_of(act.kind, outcome, !hides_outcome, space);
     if let Some(act) = with_outcome(act, status) {
         to.write(entry, 0, |to| encode(&act, to));
+    }
+}
+
+/// Writes the record of an edit from its encoded act. The worker has left the values out of
+/// `changes` unless the class is recorded.
+fn write_own_edit(to: &mut Numbered, entry: Entry, own: Option<&[u8]>, changes: Kept<'_>) {
+    to.omit();
+    if let Some(act) = own.and_then(Act::decode) {
+        to.write(entry, 0, |to| encode(&Act { outcome: Status::Returned(changes), ..act }, to));
     }
 }
 

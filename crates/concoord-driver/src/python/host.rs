@@ -115,7 +115,7 @@ python_class! {
         fn search(class: &str, kwargs: Option<&Bound<'py, PyDict>>) -> Any<'py>;
         fn collect_garbage();
 
-        fn edit(cls: &Py<PyAny>, name: &str, instance: Option<Any<'py>>, args: &Bound<'py, PyTuple>, kwargs: Option<&Bound<'py, PyDict>>) -> Edited<'py>;
+        fn edit(object: EditedObject<'_, 'py>, args: &Bound<'py, PyTuple>, kwargs: Option<&Bound<'py, PyDict>>) -> Edited<'py>;
         fn undo_edit(instance: &Any<'py>, replaced: &Py<PyAny>);
         fn advise_edit(class: &str, name: &str, instance: Option<Any<'py>>, attribute: Option<&str>) -> String;
 
@@ -251,11 +251,22 @@ pub(crate) struct JsonArguments<'py> {
     pub(crate) wants_json: bool,
 }
 
-/// The result of an edit, and the old values for its undo.
+/// The object that an edit changes. `_host/editing/edits.py` describes the fields.
+#[derive(IntoPyObject)]
+pub(crate) struct EditedObject<'a, 'py> {
+    pub(crate) class_name: &'a str,
+    pub(crate) name: &'a str,
+    pub(crate) instance: Option<Any<'py>>,
+    pub(crate) waits: Option<ObjectWaits>,
+    pub(crate) is_recorded: bool,
+}
+
+/// The result of an edit, the old values for its undo, and what the history says about the edit.
 #[derive(FromPyObject)]
 pub(crate) struct Edited<'py> {
     pub(crate) result: Any<'py>,
     pub(crate) replaced: Py<PyAny>,
+    pub(crate) noted: Option<Any<'py>>,
 }
 
 /// The contents of an object that exists only in Python's memory, and has no record yet.

@@ -18,16 +18,19 @@ use crate::objects::table::Objects;
 
 pub(super) struct EditImage {
     object: Arc<Object>,
-    /// The old values with their paths. `_host/editing/replacing.py` creates and reads this value.
+    /// The old values with their paths. `_host/editing/changing.py` creates and reads this value.
     replaced: Py<PyAny>,
-    /// Lists the index entries that the object had before the edit.
+    /// Describes the index entries and each `SortedDict` that the object had before the edit. The
+    /// savepoint restores their records.
     extra_records: ExtraRecords,
 }
 
 impl EditImage {
-    /// Call this after the values were replaced, and before the object's indexes are updated.
-    pub(super) fn new(object: &Arc<Object>, replaced: Py<PyAny>) -> Self {
-        let extra_records = object.with_extra_records(|extra| extra.clone());
+    pub(super) fn new(
+        object: &Arc<Object>,
+        extra_records: ExtraRecords,
+        replaced: Py<PyAny>,
+    ) -> Self {
         Self { object: Arc::clone(object), replaced, extra_records }
     }
 

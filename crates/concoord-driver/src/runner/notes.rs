@@ -40,6 +40,8 @@ struct StepNotes {
     /// includes the step's own call.
     open: Vec<Open>,
     inner_calls: u64,
+    /// The list of the paths that the running edit has changed. It replaces the edit's result.
+    edited: Option<Bytes>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -103,16 +105,22 @@ impl StepNotes {
 
     fn end(&mut self, outcome: Option<Outcome>) {
         let Some(open) = self.open.pop() else { return };
-        let hides_outcome = open.hides(outcome.as_ref());
+        let edited = self.take_edited(outcome.as_ref());
+        let hides_outcome = edited.is_none() && open.hides(outcome.as_ref());
         if let Some(outer) = self.open.last_mut() {
             outer.has_hidden_failure |= hides_outcome && is_failure(outcome.as_ref());
         }
         if open.is_noted
             && let Some(noted) = self.all.get_mut(open.at)
         {
-            noted.outcome = outcome;
+            noted.outcome = edited.map(Outcome::Returned).or(outcome);
             noted.hides_outcome = hides_outcome;
         }
+    }
+
+    /// Returns the list of the edited paths, if an edit ends with this outcome and has succeeded.
+    fn take_edited(&mut self, outcome: Option<&Outcome>) -> Option<Bytes> {
+        self.edited.take().filter(|_| matches!(outcome, Some(Outcome::Returned(_))))
     }
 
     /// If the innermost running act is a call of [`LOST_HOOK`] that has caused no further note,
@@ -268,7 +276,8 @@ impl Notes {
             let own = notes.open.first().copied().unwrap_or(hidden);
             notes.open.clear();
             let hides_outcome = own.hides(outcome);
-            if notes.all.is_empty() && own.is_hidden {
+            let edited = notes.take_edited(outcome);
+            if notes.all.is_empty() && own.is_hidden && edited.is_none() {
                 return;
             }
             let mut messages = Messages { number, bytes: Vec::new(), to };
@@ -276,7 +285,11 @@ impl Notes {
             for noted in before {
                 noted.append_to(messages.next());
             }
-            let own_note = Note::Own { hides_arguments: own.is_hidden, hides_outcome };
+            let mut space = Vec::new();
+            let own_note = match &edited {
+                Some(edited) => Note::OwnEdit(Kept::of(edited, &mut space)),
+                None => Note::Own { hides_arguments: own.is_hidden, hides_outcome },
+            };
             append_part(messages.next(), |to| encode(&own_note, to));
             for noted in inside {
                 noted.append_to(messages.next());
@@ -303,6 +316,18 @@ impl Notes {
     /// to wait.
     pub(crate) fn end_part(&self, outcome: Option<&Outcome>) {
         self.change(|notes| notes.end(outcome.cloned()));
+    }
+
+    /// Whether the history keeps the values of the running call.
+    pub(crate) fn shows_values(&self) -> bool {
+        self.change(|notes| notes.open.last().is_some_and(|it| !it.is_hidden)).unwrap_or(false)
+    }
+
+    /// Notes the paths that the running edit has changed. The history shows `changes` for any
+    /// class, so it may have values only if [`Self::shows_values`].
+    pub(crate) fn add_edit(&self, changes: &Any<'_>) {
+        let edited = sketch(changes);
+        self.change(|notes| notes.edited = Some(edited));
     }
 
     /// Notes that a call which was parked at this object has ended with `outcome`.

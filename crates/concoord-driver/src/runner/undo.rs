@@ -29,6 +29,7 @@ use super::edit_image::EditImage;
 use super::savepoints::{Owner, Saved};
 use crate::base::classes::Key;
 use crate::base::object::Object;
+use crate::formats::extra_records::ExtraRecords;
 use crate::objects::index_entries;
 use crate::python::errors::{Signal, describe, exception, exit_if_out_of_memory};
 use crate::python::host::Any;
@@ -146,11 +147,20 @@ pub(crate) fn prepare(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> 
     Ok(())
 }
 
+/// Returns what [`add_edit`] needs from before an edit, or `None` if nothing can undo the edit, or
+/// if a before image covers it.
+pub(crate) fn before_edit(runner: &Runner, object: &Object) -> Option<ExtraRecords> {
+    runner.savepoints.needs(&object.key).then(|| object.with_extra_records(|extra| extra.clone()))
+}
+
 /// Keeps the values that an edit has just `replaced`, so that the edit can be undone.
-pub(crate) fn add_edit(runner: &Runner, object: &Arc<Object>, replaced: Py<PyAny>) {
-    if runner.savepoints.needs(&object.key) {
-        runner.savepoints.add_edit(EditImage::new(object, replaced));
-    }
+pub(crate) fn add_edit(
+    runner: &Runner,
+    object: &Arc<Object>,
+    before: ExtraRecords,
+    replaced: Py<PyAny>,
+) {
+    runner.savepoints.add_edit(EditImage::new(object, before, replaced));
 }
 
 /// How much of an object an undo can restore: everything, or everything except the values that only

@@ -11,9 +11,6 @@ use crate::query::{CallQuery, ResultForm};
 use crate::request::parameters;
 use crate::tokens::Classes;
 
-/// The keys of the body. Each has an object with paths as its keys.
-const KEYS: [&str; 4] = ["changes", "texts", "expect", "expect_texts"];
-
 impl HttpCall {
     /// Parses the request for an edit. Its result has the old and the new values.
     pub(crate) fn parse_edit(
@@ -28,16 +25,23 @@ impl HttpCall {
         let target = (classes.find(class)?, Operation::Edit.method());
         let mut call = Self::new(classes, target, query, None)?;
         let named = &mut call.arguments.keyword;
-        let is_valid = named
-            .iter()
-            .all(|(key, value)| KEYS.contains(&key.as_str()) && matches!(value, Value::Map(_)));
-        if named.is_empty() || !is_valid {
-            return Err(ProblemKind::BadRequest.with(format!(
-                r#"write a body such as {{"changes": {{"status": "paid"}}}}. Its keys can be {}"#,
-                KEYS.join(", ")
-            )));
+        if named.is_empty() || !named.iter().all(|(key, value)| is_valid(key, value)) {
+            return Err(ProblemKind::BadRequest.with(
+                "write a body such as {\"changes\": {\"status\": \"paid\"}}. It can have the objects \
+                 changes, texts, expect and expect_texts, the list delete, and the boolean change_types",
+            ));
         }
         named.push(("show".into(), true.into()));
         Ok(Self { _memory: Some(memory), ..call })
     }
+}
+
+/// Whether the body may have this key, with a value of this type.
+fn is_valid(key: &str, value: &Value) -> bool {
+    matches!(
+        (key, value),
+        ("changes" | "texts" | "expect" | "expect_texts", Value::Map(_))
+            | ("delete", Value::List(_))
+            | ("change_types", Value::Bool(_))
+    )
 }

@@ -15,7 +15,7 @@ use concoord_protocol::transaction;
 use concoord_protocol::value::{Exception, Value};
 
 use super::listings::{Filtered, Listings, NEEDED_METHOD, search_of};
-use super::searched_fields::{self, SearchedFields};
+use super::searched_fields::{self, HIDES_DEFAULTS, IS_RESTRICTED, SearchedFields};
 use super::watchers;
 use crate::node::replica_handle::ReplicaHandle;
 use crate::storage::Unerasable;
@@ -70,10 +70,9 @@ impl Authorizer {
     pub(crate) fn forward(&self, mut request: Request) -> Request {
         if let Request::Call(call) = &mut request
             && self.identity.client_name().is_some()
-            && SearchedFields::of(call).is_some()
-            && !self.sees_all_states(&call.object)
+            && let Some(flag) = self.limit_of_fields(call)
         {
-            searched_fields::restrict(call);
+            searched_fields::mark(call, flag);
         }
         if let Request::Call(call) = &mut request
             && call.method == Operation::Watch.method()
@@ -191,7 +190,8 @@ impl Authorizer {
         }
         match self.replica.access(call) {
             Access::Read | Access::Write if call.method == ALL_STORED => {
-                self.check_all_stored(&call.object)?;
+                self.check_right(Right::Admin, &call.object, Operation::Inspect.method())
+                    .or_else(|_| self.check_all_attributes(&call.object))?;
             }
             Access::Read | Access::Write if let Some(facet) = Facet::of(&call.method) => {
                 self.check_facet(&call.object, facet)?;
@@ -217,13 +217,21 @@ impl Authorizer {
             Access::Inner => transaction::calls(call)
                 .iter()
                 .flatten()
-                .try_for_each(|inner| self.check_call(inner))?,
+                .try_for_each(|inner| self.check_inner_call(inner))?,
         }
         // The outcome of a guarded call reveals whether that lock is held.
         match &call.guard {
             Some(guard) => self.check_right(Right::Read, &guard.object, "acquire"),
             None => Ok(()),
         }
+    }
+
+    fn check_inner_call(&self, call: &Call) -> Result<(), Denial> {
+        // `forward` marks no call inside of a transaction, so this one may show defaults.
+        if call.method == ALL_STORED {
+            self.check_all_attributes(&call.object)?;
+        }
+        self.check_call(call)
     }
 
     fn check_facet(&self, object: &ObjectName, facet: Facet<'_>) -> Result<(), Denial> {
@@ -237,10 +245,7 @@ impl Authorizer {
     }
 
     /// A client may read all attributes of an object at once if it may read each possible one.
-    fn check_all_stored(&self, object: &ObjectName) -> Result<(), Denial> {
-        if self.check_right(Right::Admin, object, Operation::Inspect.method()).is_ok() {
-            return Ok(());
-        }
+    fn check_all_attributes(&self, object: &ObjectName) -> Result<(), Denial> {
         [Right::Read, Right::Attributes].into_iter().try_for_each(|right| {
             self.check_names(object, |class| {
                 let scope = Scope { class, object: Some(&object.name), method: None };
@@ -251,15 +256,32 @@ impl Authorizer {
 
     /// A search may read an attribute if the client may read that attribute of each object.
     fn check_searched_fields(&self, call: &Call) -> Result<(), Denial> {
-        let check = |name| self.check_each_object(Right::Attributes, &call.object, name);
         match SearchedFields::of(call) {
-            None => Ok(()),
-            Some(_) if self.sees_all_states(&call.object) => Ok(()),
-            Some(SearchedFields::All) => check(None),
-            Some(SearchedFields::Named(names)) => {
-                names.iter().try_for_each(|name| check(Some(name)))
+            Some(fields) if !self.sees_all_states(&call.object) => {
+                self.check_attributes(&call.object, &fields)
             }
+            Some(_) | None => Ok(()),
         }
+    }
+
+    fn check_attributes(&self, object: &ObjectName, fields: &SearchedFields) -> Result<(), Denial> {
+        let check = |name| self.check_each_object(Right::Attributes, object, name);
+        match fields {
+            SearchedFields::All => check(None),
+            SearchedFields::Named(names) => names.iter().try_for_each(|name| check(Some(name))),
+        }
+    }
+
+    /// Returns the flag that tells the worker what an allowed call must not show of its fields.
+    fn limit_of_fields(&self, call: &Call) -> Option<&'static str> {
+        if call.method == ALL_STORED {
+            return self.check_all_attributes(&call.object).is_err().then_some(HIDES_DEFAULTS);
+        }
+        let fields = SearchedFields::of(call)?;
+        if !self.sees_all_states(&call.object) {
+            return Some(IS_RESTRICTED);
+        }
+        self.check_attributes(&call.object, &fields).is_err().then_some(HIDES_DEFAULTS)
     }
 
     /// Whether the client may see the whole state of each object of the class of `object`.

@@ -4,14 +4,18 @@
 //! those rights can read `data` only if the whole value can be sent. The client must get no more
 //! through a path. So the server marks the search as *restricted*, and the worker then follows a
 //! path only through what the client would get as the value of `data`.
+//!
+//! The right `admin` shows stored values, but no constants of a class. If a client has only that
+//! right, the server marks its call, and the worker then refuses to give a default of the class.
 
 use concoord_protocol::call::Call;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::value::{Collection, EncodedArguments, SizeLimit, Value, ValueWriter};
 
-/// The names of two fields of `Search` in `_base/search.py`.
+/// The names of fields of `Search` in `_base/search.py`.
 const FIELDS: &str = "fields";
-const IS_RESTRICTED: &str = "is_restricted";
+pub(super) const IS_RESTRICTED: &str = "is_restricted";
+pub(super) const HIDES_DEFAULTS: &str = "hides_defaults";
 
 /// A longer list of paths is not decoded here. Such a list needs the rights for all attributes.
 const PATHS_BYTES_MAX: usize = 16 << 10;
@@ -42,13 +46,13 @@ impl SearchedFields {
     }
 }
 
-/// Marks a search as restricted, whatever the client has said about that.
-pub(super) fn restrict(call: &mut Call) {
+/// Sets the argument `flag` of a call to true, whatever the client has said about that.
+pub(super) fn mark(call: &mut Call, flag: &str) {
     let Ok(EncodedArguments { mut keyword, .. }) = EncodedArguments::split(&call.arguments) else {
         return;
     };
-    keyword.retain(|(name, _)| *name != IS_RESTRICTED);
-    // The replica checks the size of the arguments afterwards. A search has no positional ones.
+    keyword.retain(|(name, _)| *name != flag);
+    // The replica checks the size of the arguments afterwards. Such a call has no positional ones.
     let mut to = ValueWriter::new(SizeLimit::of(usize::MAX));
     to.begin(Collection::List, 2);
     to.begin(Collection::List, 0);
@@ -57,7 +61,7 @@ pub(super) fn restrict(call: &mut Call) {
         to.str(name);
         to.copy(value, 1).expect("`split` has checked the value");
     }
-    to.str(IS_RESTRICTED);
+    to.str(flag);
     to.value(&Value::Bool(true), 1).expect("it is flat");
     call.arguments = to.finish().expect("the writer has no limit");
 }
@@ -117,7 +121,7 @@ mod tests {
     fn client_can_not_lift_the_restriction() {
         let fields = (FIELDS, paths(&["data.cents"]));
         let mut call = search(&[(IS_RESTRICTED, Value::Bool(false)), fields.clone()]);
-        restrict(&mut call);
+        mark(&mut call, IS_RESTRICTED);
         assert_eq!(call.arguments, search(&[fields, (IS_RESTRICTED, Value::Bool(true))]).arguments);
     }
 }

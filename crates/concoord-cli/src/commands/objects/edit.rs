@@ -1,4 +1,4 @@
-//! `concoord objects edit`: replaces values in the state of a hosted object.
+//! `concoord objects edit`: replaces or deletes values in the state of a hosted object.
 
 use std::time::Duration;
 
@@ -18,10 +18,16 @@ pub(crate) struct Options {
     class: String,
     /// Name of the object; '' for the one without a name
     name: String,
-    /// An existing path such as data.cents, and its new value. TEXT is converted to the type of the
-    /// present value. PATH:=JSON gives a value of another type
-    #[arg(value_name = "PATH=TEXT", value_parser = assignment, required = true)]
+    /// An existing path such as data.cents or seats.0.row, and its new value, written as `objects
+    /// show --state` shows it or as PATH:=JSON. The value is converted to the present type
+    #[arg(value_name = "PATH=TEXT", value_parser = assignment, required_unless_present = "delete")]
     changes: Vec<Assignment>,
+    /// Delete this item of a list, a dict or a sorted dict, such as messages.4711; may be repeated
+    #[arg(long, value_name = "PATH")]
+    delete: Vec<String>,
+    /// Allow new values of other types: store JSON as it is, and accept a text of another type
+    #[arg(long)]
+    change_types: bool,
     /// Change nothing unless this path has this value, also as PATH:=JSON; may be repeated
     #[arg(long, value_name = "PATH=TEXT", value_parser = assignment)]
     expect: Vec<Assignment>,
@@ -41,6 +47,13 @@ impl Options {
         let mut arguments = Arguments::default();
         add_to(&mut arguments, &self.changes, "changes", "texts")?;
         add_to(&mut arguments, &self.expect, "expect", "expect_texts")?;
+        if !self.delete.is_empty() {
+            let paths = self.delete.iter().map(|path| path.as_str().into()).collect();
+            arguments.keyword.push(("delete".into(), Value::List(paths)));
+        }
+        if self.change_types {
+            arguments.keyword.push(("change_types".into(), true.into()));
+        }
         arguments.keyword.push(("show".into(), true.into()));
         Ok(arguments)
     }
@@ -95,8 +108,8 @@ fn failure(error: Error) -> Failure {
     if is_missing {
         failure.exit = Exit::Missing;
     }
-    if failure.message.ends_with("as JSON") {
-        failure.message += ": write PATH:=JSON";
+    if let Some(start) = failure.message.strip_suffix("change_types=True") {
+        failure.message = format!("{start}--change-types");
     }
     failure
 }
@@ -104,6 +117,9 @@ fn failure(error: Error) -> Failure {
 /// Returns the row of one change. It names the types only if they differ.
 fn cells(change: &Json) -> Vec<String> {
     let text = |key: &str| change[key].as_str().unwrap_or_default().to_owned();
+    if change["deleted"] == true {
+        return vec![text("path"), text("old"), "(deleted)".into()];
+    }
     if change["old_type"] == change["new_type"] {
         return vec![text("path"), text("old"), text("new")];
     }

@@ -4,13 +4,15 @@ use concoord::history::{Act, Kept, Kind, Page, Record, Status};
 use concoord::transport::is_folder_address;
 use concoord::{ObjectName, Value};
 use concoord_core::builtin::repr;
-use concoord_json::record_to_json;
+use concoord_json::{record_to_json, to_json};
 use concoord_protocol::builtin::{self, Role};
 use concoord_protocol::history::OMISSION;
+use concoord_protocol::operation::Operation;
 use concoord_server::date::timestamp;
 use concoord_server::observe::escape;
 use jiff::ZonedDateTime;
 use jiff::tz::TimeZone;
+use serde_json::Value as Json;
 
 use crate::output::{note, say, say_json_line};
 
@@ -144,6 +146,7 @@ fn call(act: &Act<'_>) -> String {
         method => format!("{what} in {method}"),
     };
     match act.kind {
+        Kind::Call if is_edit(act) => edit(act).unwrap_or_else(|| format!("edit({arguments})")),
         Kind::Call | Kind::InnerCall => format!("{}({arguments})", act.method),
         Kind::Creation => format!("creation({arguments})"),
         Kind::Removal => "removal".into(),
@@ -157,6 +160,27 @@ fn call(act: &Act<'_>) -> String {
         Kind::Upgrade => "upgrade".into(),
         Kind::Omission => "number of further inner calls".into(),
     }
+}
+
+fn is_edit(act: &Act<'_>) -> bool {
+    act.method == Operation::Edit.method()
+}
+
+/// Names the paths that an edit has changed. Returns `None` if its record does not list them.
+fn edit(act: &Act<'_>) -> Option<String> {
+    let Status::Returned(kept) = act.outcome else { return None };
+    let Json::Array(changes) = to_json(&kept.value()?) else { return None };
+    let texts = changes.iter().map(|it| change(it).unwrap_or_else(|| OMISSION.into()));
+    Some(texts.collect::<Vec<_>>().join(", "))
+}
+
+/// Describes one change of an edit. Returns `None` if the record was cut before its path.
+fn change(change: &Json) -> Option<String> {
+    let field = |name| change.get(name).and_then(Json::as_str);
+    let verb = if change.get("deleted").is_some() { "deleted" } else { "edited" };
+    let old = field("old").map(|old| format!(": {old}")).unwrap_or_default();
+    let new = field("new").map(|new| format!(" → {new}")).unwrap_or_default();
+    Some(format!("{verb} {}{old}{new}", field("path")?))
 }
 
 /// Lists the arguments. Proxies fill in the defaults of some built-in methods, so these are left out
@@ -176,6 +200,7 @@ fn arguments(act: &Act<'_>) -> Option<String> {
 
 fn outcome(act: &Act<'_>) -> String {
     match act.outcome {
+        Status::Returned(_) if is_edit(act) => Status::Done.word().into(),
         Status::Returned(kept) => match kept.value() {
             Some(token) if is_acquisition(act) => {
                 format!("acquired, fencing token {}", text(&token))
