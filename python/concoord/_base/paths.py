@@ -78,7 +78,7 @@ class Path:
 
     def __init__(self, text: str) -> None:
         """Raise `TypeError` or `ValueError` unless the text is a path."""
-        _check(text)
+        check(text)
         self.text = text
         self.steps = tuple(map(Step, text.split(".")))
         self.is_public = not any(step.name.startswith("_") for step in self.steps)
@@ -174,7 +174,8 @@ def storage_of(cls: type) -> Storage:
     return storage
 
 
-def _check(text: object) -> None:
+def check(text: object) -> None:
+    """Raise `TypeError` or `ValueError` unless a text is a path."""
     if type(text) is not str:
         raise TypeError(f"a path must be a str such as 'data.cents', not {type(text).__name__}")
     if len(text) > PATH_CHARS_MAX:

@@ -162,6 +162,10 @@ class Rules:
     """A result of `concoord.get` has `bool`, `str` and loops as the proxy of a program has them."""
     chains_inner_calls: bool = _since(6)
     """If a method returns `self` to another object, that object gets its proxy and no copy."""
+    edits_like_methods: bool = _since(6)
+    """An edit keeps types and shared values, enters lists and a `SortedDict`, and deletes items."""
+    has_complete_fields: bool = _since(6)
+    """`fields` gives the defaults of a class, and raises where it would omit a value."""
     wakes_with_true: bool = _since(6)
     """A call that is woken with `True` returns `True`."""
     refuses_lost_classes: bool = _since(6)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, overload
 
 from concoord._base.block import open_block
@@ -22,43 +22,72 @@ if TYPE_CHECKING:
 
 @overload
 def edit(  # type: ignore[overload-overlap]
-    proxy: Awaited, changes: Mapping[str, object], *, expect: Mapping[str, object] | None = None
+    proxy: Awaited,
+    changes: Mapping[str, object] | None = None,
+    *,
+    delete: Iterable[str] = (),
+    expect: Mapping[str, object] | None = None,
+    change_types: bool = False,
 ) -> Coroutine[Any, Any, None]: ...
 @overload
 def edit(
-    proxy: object, changes: Mapping[str, object], *, expect: Mapping[str, object] | None = None
+    proxy: object,
+    changes: Mapping[str, object] | None = None,
+    *,
+    delete: Iterable[str] = (),
+    expect: Mapping[str, object] | None = None,
+    change_types: bool = False,
 ) -> None: ...
 def edit(
-    proxy: object, changes: Mapping[str, object], *, expect: Mapping[str, object] | None = None
+    proxy: object,
+    changes: Mapping[str, object] | None = None,
+    *,
+    delete: Iterable[str] = (),
+    expect: Mapping[str, object] | None = None,
+    change_types: bool = False,
 ) -> Any:
-    """Replace stored values of an object without a method, for example to correct data.
+    """Replace or delete stored values of an object without a method, for example to correct data.
 
     >>> order = db.get(Order, 1)
     >>> concoord.edit(order, {"cents": 1100}, expect={"cents": 1200})
     >>> order.cents
     1100
 
-    An edit replaces all its values or none, and can be part of a transaction. Indexes and
-    references are checked as after a method, but no setter or validator runs. The program needs a
-    folder, the cluster key, or a token with the right `--edit`.
+    An edit has the effect of the same assignments in a method, but no setter or validator runs. It
+    makes all its changes or none, and can be part of a transaction. Indexes and references are
+    checked. The program needs a folder, the cluster key, or a token with the right `--edit`.
 
     Args:
         proxy: The proxy of the object. For a proxy of `concoord.aio`, await the result.
-        changes: The new value for each path. A path such as `"data.cents"` consists of attributes
-            and dict keys. The path must exist, and may name private attributes.
+        changes: The new value for each path. A path such as `"seats.0.row"` consists of attributes,
+            indexes, and keys of a dict or a `SortedDict`. The path must exist, and may name private
+            attributes. Each value is converted to the type of the present value, if that is exact.
+            `None` can replace any value, and any value can replace `None`.
+        delete: The paths of items to delete from a list, a dict or a `SortedDict`.
         expect: The value that each of these paths must have before the edit.
+        change_types: Store the new values as they are, also if their types differ from the present
+            ones.
 
     Raises:
         ConflictError: A path of `expect` is missing, or has another value.
         NoSuchObjectError: The object does not exist.
-        LookupError: A path of `changes` does not exist.
+        LookupError: A path of `changes` or `delete` does not exist.
         DuplicateError: Another object has the new key in a unique index.
         BrokenReferenceError: The object would refer to an object that does not exist.
-        TypeError: The class belongs to ConCoord, as `Lock` and `Jobs` do.
+        TypeError: A value has no exact conversion, or its class would not store it. Or the edit
+            would drop a `SortedDict`, or the class belongs to ConCoord, as `Lock` and `Jobs` do.
     """
-    arguments = {"changes": _as_dict("changes", changes)}
+    arguments: dict[str, Any] = {}
+    if changes is not None:
+        arguments["changes"] = _as_dict("changes", changes)
+    if isinstance(delete, str) or not isinstance(delete, Iterable):
+        raise TypeError(f"delete must be a list such as ['tags.0'], not {type(delete).__name__}")
+    if deleted := list(delete):
+        arguments["delete"] = deleted
     if expect is not None:
         arguments["expect"] = _as_dict("expect", expect)
+    if change_types is not False:
+        arguments["change_types"] = change_types
     if isinstance(proxy, InProcess):
         return proxy._concoord_edit(arguments)  # noqa: SLF001 - private to users, not to this package
     sent = _send(proxy, arguments)

@@ -70,8 +70,7 @@ if TYPE_CHECKING:
     from concoord._host.code.classes import Classes, HostedClass
     from concoord._host.code.installed import Installed
     from concoord._host.code.renames import Renames
-    from concoord._host.editing.edits import Edited
-    from concoord._host.editing.replacing import Replaced
+    from concoord._host.editing.edits import Edited, EditedObject, Undoable
     from concoord._host.migration.pages import MigratedPage, StoredPage, Upgrade
     from concoord.exception import UnblockingReturn
 
@@ -565,19 +564,19 @@ class Host:
     # The next three methods import `editing` late, so that workers start faster.
 
     def edit(
-        self,
-        cls: type,
-        name: str,
-        instance: Any,
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any] | None,
+        self, edited: EditedObject, args: tuple[Any, ...], kwargs: dict[str, Any] | None
     ) -> Edited:
-        """Replace values of an object (the operation `Edit`). A missing object has no instance."""
+        """Replace or delete values of an object (the operation `Edit`)."""
+        hosted = self.hosted[edited["class_name"]]
+        if not rules.current.edits_like_methods:
+            from concoord._host.old_versions import version5_edits
+
+            return version5_edits.edit(hosted.cls, edited["name"], edited["instance"], args, kwargs)
         from concoord._host.editing import edits
 
-        return edits.edit(cls, name, instance, args, kwargs)
+        return edits.edit(hosted, edited, args, kwargs or {})
 
-    def undo_edit(self, instance: Any, replaced: Replaced) -> None:
+    def undo_edit(self, instance: Any, replaced: Undoable) -> None:
         """Put back the values that `edit` has replaced."""
         replaced.put_back(instance)
 

@@ -290,7 +290,7 @@ def _refuse_assignments(instance: Any) -> None:
 def _methods_to_refuse(cls: Any) -> tuple[str, ...] | None:
     """Return the methods that a frozen instance refuses, or `None` if it must keep its class."""
     # Python changes an exception when it is raised, and an iterator when it is read.
-    if issubclass(cls, BaseException) or hasattr(cls, "__next__") or _is_immutable(cls):
+    if issubclass(cls, BaseException) or hasattr(cls, "__next__") or is_declared_frozen(cls):
         return None
     if issubclass(cls, tuple(_FROZEN)):
         return _CHANGES
@@ -298,7 +298,7 @@ def _methods_to_refuse(cls: Any) -> tuple[str, ...] | None:
     return () if has_fields or _is_ordinary(cls) or hasattr(cls, "__concoord_origin__") else None
 
 
-def _is_immutable(cls: Any) -> bool:
+def is_declared_frozen(cls: Any) -> bool:
     """Return whether a dataclass, a model or an attrs class is declared as frozen."""
     if dataclasses.is_dataclass(cls):
         return bool(cast("Any", cls).__dataclass_params__.frozen)

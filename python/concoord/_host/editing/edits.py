@@ -1,115 +1,117 @@
-"""Runs an edit: checks the request and the expected values, and then replaces all values or none.
+"""Runs an edit: checks the expected values, and then makes all changes or none.
 
-The call has only keyword arguments. `docs/internals/wire.md` lists them. The driver updates the
-object's indexes afterwards, and undoes the edit if an index or a transaction fails.
+The driver updates the object's indexes afterwards, and undoes the edit if an index or a transaction
+fails.
 """
 
 from __future__ import annotations
 
 import functools
-from typing import Any, NamedTuple
+import sys
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypedDict
 
-from concoord._base.paths import MISSING, Path
+from concoord._base.paths import MISSING
 from concoord._base.ready_made import READY_MADE
 from concoord._host.arguments import fit_value
-from concoord._host.editing import replacing, typed_texts
+from concoord._host.editing import conversion, parts, routes, sharing, typed_texts
+from concoord._host.editing.changing import Changes
+from concoord._host.editing.lasting import Trial
+from concoord._host.editing.request import Given, Request
 from concoord._host.json.errors import MismatchError
+from concoord._host.runtime.sorted_dict import SortedDict
 from concoord._host.state.layouts import stays_in_object
 from concoord._host.state.state_tree import stable_text
 from concoord._values import instances
+from concoord._values.field_types import is_secret
 from concoord.exception import ConflictError, NoSuchObjectError
 
-PATHS_MAX = 256
-"""The limit for the paths of each argument. It keeps the result below the limit of a reply."""
-
-_ARGUMENTS = ("changes", "texts", "expect", "expect_texts", "show")
+if TYPE_CHECKING:
+    from concoord._host.code.classes import HostedClass
+    from concoord._host.editing.routes import EditPath, Step
+    from concoord._host.waits import ObjectWaits
 
 _OWN_MODULES = "concoord.object."
 
-_parsed = functools.lru_cache(maxsize=1024, typed=True)(Path)
+_MASK = "'**********'"
+
+
+class EditedObject(TypedDict):
+    """What the driver knows about the object of an edit."""
+
+    class_name: str
+    name: str
+    instance: Any
+    """`None` if there is no such object."""
+    waits: ObjectWaits | None
+    is_recorded: bool
+    """Whether the history of this replica keeps the values of the edit."""
+
+
+class Undoable(Protocol):
+    """The changes of an edit."""
+
+    def put_back(self, instance: Any) -> None:
+        """Undo the edit."""
 
 
 class Edited(NamedTuple):
-    """The result of an edit, and what its undo needs."""
+    """The result of an edit, what its undo needs, and what the history keeps in place of it."""
 
-    result: list[dict[str, str]] | None
-    replaced: replacing.Replaced
-
-
-class _Given(NamedTuple):
-    """A new or an expected value, as the client has sent it."""
-
-    path: Path
-    value: Any
-    is_text: bool
-    """Whether the value is a text that must be converted to the type of the present value."""
+    result: list[dict[str, Any]] | None
+    replaced: Undoable
+    noted: list[dict[str, Any]] | None
 
 
 class _Change(NamedTuple):
-    path: Path
+    path: EditPath
+    route: list[Step]
     old: Any
     new: Any
+    """`MISSING` for a deletion."""
 
 
 def edit(
-    cls: type, name: str, instance: Any, args: tuple[Any, ...], kwargs: dict[str, Any] | None
+    hosted: HostedClass, edited: EditedObject, args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> Edited:
-    """Edit the object with this class and name. `instance` is `None` if there is no such object."""
+    """Edit an object of this class."""
     has_stand_ins = instances.take_mark_of_stand_ins()
-    kwargs = kwargs or {}
-    if args or not all(it in _ARGUMENTS for it in kwargs):
-        raise TypeError(f"an edit has only these named arguments: {', '.join(_ARGUMENTS)}")
-    wanted = _given(kwargs, "changes", "texts")
-    expected = _given(kwargs, "expect", "expect_texts")
-    _check_paths(wanted)
+    request = Request.of(args, kwargs)
+    name = edited["name"]
+    instance = edited["instance"]
+    check_object(hosted.cls, name, instance)
+    for each in request.expected:
+        _check_expected(instance, name, each)
+    assignments = [
+        _assignment(instance, name, it, request, has_stand_ins=has_stand_ins)
+        for it in request.assigned
+    ]
+    deletions = [_deletion(instance, name, it) for it in request.deleted]
+    wanted = assignments + deletions
+    result = list(map(_shown, wanted)) if request.shows_values else None
+    noted = [_noted(instance, it, is_recorded=edited["is_recorded"]) for it in wanted]
+
+    changes = Changes(edited["waits"] and edited["waits"].state())
+    try:
+        _apply(instance, changes, Trial(hosted.serializer, name, instance), assignments, deletions)
+        _check_nothing_is_dropped(instance, wanted)
+    except BaseException:
+        changes.put_back(instance)
+        raise
+    changes.finish()
+    return Edited(result, changes, noted)
+
+
+def check_object(cls: type, name: str, instance: Any) -> None:
+    """Refuse an object that does not exist, or whose class belongs to ConCoord."""
     if _is_ready_made(cls):
         raise TypeError(f"{cls.__name__} is a ready-made class, so only its methods can change it")
     if instance is None:
-        raise NoSuchObjectError(f"{_title(cls, name)} does not exist, so it can't be edited")
-
-    for each in expected:
-        _check_expected(instance, name, each)
-    changes = [_change(instance, name, each, has_stand_ins=has_stand_ins) for each in wanted]
-    result = [_shown(change) for change in changes] if kwargs.get("show") is True else None
-
-    replaced = replacing.Replaced()
-    try:
-        for change in changes:
-            replaced.replace(instance, change.path, change.new)
-    except BaseException:
-        replaced.put_back(instance)
-        raise
-    return Edited(result, replaced)
+        raise NoSuchObjectError(f"{title_of(cls, name)} does not exist, so it can't be edited")
 
 
-def _given(kwargs: dict[str, Any], of_values: str, of_texts: str) -> list[_Given]:
-    """Return the items of the argument with values, and those of the argument with texts."""
-    found: list[_Given] = []
-    for argument in of_values, of_texts:
-        items = kwargs.get(argument)
-        if items is None:
-            continue
-        if type(items) is not dict:
-            raise TypeError(f"{argument} must be a dict by path, not {type(items).__name__}")
-        if len(items) > PATHS_MAX:
-            raise ValueError(f"{argument} can have at most {PATHS_MAX} paths")
-        is_text = argument == of_texts
-        if is_text and any(type(it) is not str for it in items.values()):
-            raise TypeError(f"all values of {argument} must be texts: put others into {of_values}")
-        found += [_Given(_parsed(path), value, is_text) for path, value in items.items()]
-    return found
-
-
-def _check_paths(wanted: list[_Given]) -> None:
-    """Refuse an edit without changes, and an edit whose result depends on the order of changes."""
-    if not wanted:
-        raise ValueError("an edit needs at least one change, such as {'status': 'paid'}")
-    if len(wanted) == 1:
-        return
-    paths = sorted(f"{it.path.text}." for it in wanted)
-    for outer, inner in zip(paths, paths[1:], strict=False):  # noqa: RUF007
-        if inner.startswith(outer):
-            raise ValueError(f"an edit can't change both {outer[:-1]!r} and {inner[:-1]!r}")
+def title_of(cls: type, name: str) -> str:
+    """Return how a message names an object."""
+    return f"{cls.__name__} {name!r:.200}"
 
 
 @functools.lru_cache(maxsize=1024)
@@ -118,15 +120,16 @@ def _is_ready_made(cls: type) -> bool:
     return cls in own_bases or any(it.__name__ in READY_MADE for it in own_bases)
 
 
-def _check_expected(instance: Any, name: str, expected: _Given) -> None:
-    present = expected.path.follow(instance)
+def _check_expected(instance: Any, name: str, expected: Given) -> None:
+    route = routes.find(instance, expected.path)
+    present = MISSING if route is None else routes.values_on(instance, route)[-1]
     if present is MISSING:
         found = "does not exist"
-    elif _is_expected(present, expected):
+    elif _is_expected(instance, present, expected):
         return
     else:
         found = f"is {stable_text(present)}"
-    place = f"{expected.path.text!r} of {_title(type(instance), name)}"
+    place = f"{expected.path.text!r} of {title_of(type(instance), name)}"
     message = f"{place} {found}, but the edit expects {stable_text(expected.value)}"
     types = type(present), type(expected.value)
     if present is not MISSING and not expected.is_text and types[0] is not types[1]:
@@ -134,49 +137,130 @@ def _check_expected(instance: Any, name: str, expected: _Given) -> None:
     raise ConflictError(message)
 
 
-def _is_expected(present: Any, expected: _Given) -> bool:
+def _is_expected(instance: Any, present: Any, expected: Given) -> bool:
+    if not expected.is_text:
+        return bool(present == expected.value)
     try:
-        value = typed_texts.convert(expected.value, present) if expected.is_text else expected.value
+        return bool(present == typed_texts.convert(expected.value, present, _globals_of(instance)))
     except MismatchError:
         return False
-    return bool(present == value)
 
 
-def _change(instance: Any, name: str, wanted: _Given, *, has_stand_ins: bool) -> _Change:
-    path = wanted.path
-    old = path.follow(instance)
-    if old is MISSING:
+def _globals_of(instance: Any) -> dict[str, Any]:
+    return getattr(sys.modules.get(type(instance).__module__), "__dict__", {})
+
+
+def _route(instance: Any, name: str, path: EditPath) -> list[Step]:
+    route = routes.find(instance, path)
+    if route is None:
         raise LookupError(
-            f"{_title(type(instance), name)} has no stored value at {path.text!r}. An edit only "
-            "replaces attributes that an instance has assigned, and values of dicts. For an item "
-            "of a list, replace the whole list. `concoord objects show --state` shows the values"
+            f"{title_of(type(instance), name)} has no stored value at {path.text!r}. A path names "
+            "existing attributes, keys and indexes, as in seats.0.row. A key with a dot needs "
+            "quotes, as in users.'ann@example.org'"
         )
+    return route
+
+
+def _assignment(
+    instance: Any, name: str, given: Given, request: Request, *, has_stand_ins: bool
+) -> _Change:
+    path = given.path
+    route = _route(instance, name, path)
+    old = routes.values_on(instance, route)[-1]
     if stays_in_object(type(old)):
-        raise TypeError(f"{path.text!r} is a {type(old).__name__}, which an edit can't replace")
-    if has_stand_ins and not wanted.is_text:
-        return _Change(path, old, fit_value(wanted.value, type(old), f"the path {path.text!r}"))
+        advice = ": edit or delete its items" if type(old) is SortedDict else ""
+        raise TypeError(f"{path.text!r} is a {type(old).__name__}, which an edit can't replace{advice}")
+    new = given.value
     try:
-        new = typed_texts.convert(wanted.value, old) if wanted.is_text else wanted.value
+        if given.is_text:
+            names = _globals_of(instance)
+            new = typed_texts.convert(new, old, names, change_type=request.changes_types)
+        else:
+            new = fit_value(new, type(old), f"the path {path.text!r}") if has_stand_ins else new
+            new = new if request.changes_types else conversion.exact(new, conversion.Model([old]))
     except MismatchError as error:
-        reason = error.flaws[0][1]
-        advice = (
-            "For an enum or an instance of a class, use concoord.edit in Python. Give other values "
-            'as JSON, such as {"$date": "2030-06-01"} or {"$decimal": "1.50"}; in the command, '
-            "write PATH:=JSON"
+        keys, reason = error.flaws[0]
+        inside = "".join(f"[{stable_text(it)}]" for it in keys)
+        message = f"{path.text!r}{inside}: {reason}"
+        if given.is_text:
+            raise ValueError(message) from None
+        raise TypeError(f"{message}. To store another type, pass change_types=True") from None
+    return _Change(path, route, old, new)
+
+
+def _deletion(instance: Any, name: str, path: EditPath) -> _Change:
+    route = _route(instance, name, path)
+    *_, holder, old = routes.values_on(instance, route)
+    if route[-1].is_attribute or issubclass(type(holder), tuple):
+        raise TypeError(
+            f"{path.text!r} is no item of a list, a dict or a SortedDict, so an edit can't delete "
+            "it: give it another value, such as None"
         )
-        raise ValueError(f"{path.text!r}: {reason}. {advice}") from None
-    return _Change(path, old, new)
+    return _Change(path, route, old, MISSING)
 
 
-def _shown(change: _Change) -> dict[str, str]:
-    return {
+def _apply(
+    instance: Any,
+    changes: Changes,
+    trial: Trial,
+    assignments: list[_Change],
+    deletions: list[_Change],
+) -> None:
+    with trial.checking({it.path.text: it.route for it in assignments}, are_deleted=False):
+        for change in assignments:
+            _check_unchanged(instance, change)
+            changes.replace(instance, change.route, change.new)
+    # In this order, no deletion moves an item that a later deletion names.
+    for change in sorted(deletions, key=_depth_and_index, reverse=True):
+        _check_unchanged(instance, change)
+        with trial.checking({change.path.text: change.route}, are_deleted=True):
+            changes.delete(instance, change.route)
+
+
+def _depth_and_index(change: _Change) -> tuple[int, int]:
+    key = change.route[-1].key
+    return len(change.route), key if type(key) is int else 0
+
+
+def _check_unchanged(instance: Any, change: _Change) -> None:
+    """Refuse a path that an earlier change of the edit has removed, through a shared value."""
+    if routes.values_on(instance, change.route)[-1] is MISSING:
+        raise ValueError(f"another path of the edit also changes {change.path.text!r}: omit one")
+
+
+def _check_nothing_is_dropped(instance: Any, wanted: list[_Change]) -> None:
+    """Refuse to drop a `SortedDict` or a lock that is inside of an old value."""
+    for change in wanted:
+        for part in sharing.reachable(change.old, instance):
+            if _stays(type(part)) and not any(it is part for it in sharing.reachable(instance)):
+                raise TypeError(
+                    f"{change.path.text!r} contains a {type(part).__name__}, which would be lost: "
+                    "edit the other parts of that value, or use a method"
+                )
+
+
+_stays = functools.lru_cache(maxsize=1024)(stays_in_object)
+
+
+def _shown(change: _Change) -> dict[str, Any]:
+    shown: dict[str, Any] = {
         "path": change.path.text,
         "old": stable_text(change.old),
-        "old_type": type(change.old).__name__,
-        "new": stable_text(change.new),
-        "new_type": type(change.new).__name__,
+        "old_type": parts.stored_type(change.old).__name__,
     }
+    if change.new is MISSING:
+        return shown | {"new": "", "new_type": "", "deleted": True}
+    return shown | {"new": stable_text(change.new), "new_type": type(change.new).__name__}
 
 
-def _title(cls: type, name: str) -> str:
-    return f"{cls.__name__} {name!r:.200}"
+def _noted(instance: Any, change: _Change, *, is_recorded: bool) -> dict[str, Any]:
+    """Describe a change for the history. Keys are data, so only a recorded class shows them."""
+    deleted = {"deleted": True} if change.new is MISSING else {}
+    if not is_recorded:
+        names = (it.key if it.is_attribute and it.key.isidentifier() else "*" for it in change.route)
+        return {"path": ".".join(names), **deleted}
+    values = {"old": change.old} if deleted else {"old": change.old, "new": change.new}
+    involved = [*routes.values_on(instance, change.route), *sharing.reachable([*values.values()], instance)]
+    has_secret = any(map(is_secret, set(map(type, involved))))
+    texts = {name: _MASK if has_secret else stable_text(it) for name, it in values.items()}
+    return {"path": change.path.text, **deleted, **texts}

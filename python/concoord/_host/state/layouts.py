@@ -120,7 +120,7 @@ def _structure_of(cls: Any) -> Layout:
         return layout._replace(attributes=[("tzinfo", operator.attrgetter("tzinfo"))])
     if issubclass(cls, enum.Enum):
         return layout._replace(is_data_only=_is_data_only_enum(cls))
-    if _overrides(cls, FORMAT_HOOKS) or _has_compiled_state(cls):
+    if has_own_format(cls) or _has_compiled_state(cls):
         return opaque
     base, slots = _base_of(cls), _raw_slots(cls)
     attributes = [(name, slot.__get__) for name, slot in slots.items()]
@@ -141,6 +141,11 @@ def _structure_of(cls: Any) -> Layout:
         read_items=_READERS.get(base),
         key_step=2 if issubclass(base, dict) else 1 if base in {set, frozenset} else None,
     )
+
+
+def has_own_format(cls: type) -> bool:
+    """Return whether a method of a class decides what the state of its instances is."""
+    return _overrides(cls, FORMAT_HOOKS)
 
 
 def stays_in_object(cls: type) -> bool:
