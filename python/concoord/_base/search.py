@@ -205,6 +205,8 @@ class Search(NamedTuple):
 
     The server sets this if the client's token may not see the whole state of the objects.
     """
+    hides_defaults: bool = False
+    """The server sets this if the client's token may see stored values, but none of the class."""
 
     @classmethod
     def of(

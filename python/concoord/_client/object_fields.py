@@ -28,7 +28,7 @@ def fields(proxy: Awaited, /) -> Coroutine[Any, Any, dict[str, Any]]: ...  # typ
 @overload
 def fields(proxy: object, /) -> dict[str, Any]: ...
 def fields(proxy: Any, /) -> Any:
-    """Return copies of all public attributes that an object stores.
+    """Return copies of all public attributes of an object.
 
     >>> concoord.fields(db.get(Order, 1))
     {'customer': 'ada', 'cents': 1200}
@@ -40,8 +40,13 @@ def fields(proxy: Any, /) -> Any:
             `concoord.get`. For a proxy of `concoord.aio`, await the result.
 
     Returns:
-        A dict by the names of the attributes. The dict lacks the values that can't be sent, such as
-        a `SortedDict`.
+        A dict by the names of the attributes. It also has each default of the class body that the
+        object has not overridden, except for names in capitals and a `ClassVar`. It lacks only the
+        values that never leave an object: a `SortedDict`, a lock, and a result of `concoord.get`.
+
+    Raises:
+        TypeError: Another attribute has a value that can't be sent. The message names it.
+        ResultTooLargeError: The values are too large for one reply.
     """
     if not rules.current.has_field_searches:
         raise AttributeError("module 'concoord' has no attribute 'fields'")

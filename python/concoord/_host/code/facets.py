@@ -98,6 +98,8 @@ class Facets:
             return None
         is_internal = name in self._internal.names
         is_internal |= self._internal.is_behind(declared(self._cls, entry))
+        if facet == ALL_STORED:
+            return Runnable(None, lambda it, _: functools.partial(self._read_all, it), is_internal)
         if not facet.is_called:
             return Runnable(None, lambda it, _: lambda: self._read(it, facet), is_internal)
         kind = kind_of(self._cls, name)
@@ -184,9 +186,12 @@ class Facets:
         found = declared(self._cls, "__getattr__")
         return has_operator(self._cls, "__getattr__") and self._may_run(found, name)
 
+    def _read_all(self, instance: Any, *, hides_defaults: bool = False) -> Any:
+        if not rules.current.has_field_searches:
+            return self._read(instance, ALL_STORED)
+        return stored_fields.all_fields(instance, hides_defaults=hides_defaults)
+
     def _read(self, instance: Any, facet: Facet) -> Any:
-        if facet == ALL_STORED and rules.current.has_field_searches:
-            return stored_fields.all_fields(instance)
         if (value := self._plain_data(instance, facet.name)) is not MISSING:
             return value
         if facet.reach < self._reach_to_read(instance, facet.name):

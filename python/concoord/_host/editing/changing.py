@@ -40,16 +40,13 @@ class Changes:
     def replace(self, instance: Any, route: list[Step], value: Any) -> None:
         """Store a value at the end of a route."""
         *outer, last = route
-        holder = routes.values_on(instance, outer)[-1]
-        if outer and parts.is_immutable(holder):
-            value = _changed_copy(holder, last, value)
-            del holder
-            self.replace(instance, outer, value)
-            return
-        if issubclass(type(holder), tuple):
+        if outer and parts.is_immutable(routes.value_at(instance, outer)):
+            copy = _changed_copy(routes.value_at(instance, outer), last, value)
+            self.replace(instance, outer, copy)
+        elif not outer and issubclass(type(instance), tuple):
             raise TypeError("an object that is itself a tuple can't be edited")
-        del holder
-        self._change(instance, outer, lambda it: _assign(it, last, value))
+        else:
+            self._change(instance, outer, lambda it: _assign(it, last, value))
 
     def delete(self, instance: Any, route: list[Step]) -> None:
         """Delete the item at the end of a route."""
@@ -63,7 +60,7 @@ class Changes:
         """Undo the edit. No method may have changed the object since the edit."""
         for undos in self._undos_of_items, self._undos:
             for route, restore in reversed(undos):
-                restore(routes.values_on(instance, route)[-1])
+                restore(routes.value_at(instance, route))
 
     def _change(
         self, instance: Any, route: list[Step], change: Callable[[Any], Callable[[Any], None]]
@@ -86,9 +83,9 @@ class Changes:
     def _unshare(self, instance: Any, route: list[Step]) -> None:
         """Make sure that only this object has the value at the end of a route."""
         for at, step in enumerate(route):
-            if routes.is_default(routes.values_on(instance, route[:at])[-1], step):
+            if routes.is_default(routes.value_at(instance, route[:at]), step):
                 own = route[: at + 1]
-                self.replace(instance, own, routes.values_on(instance, own)[-1])
+                self.replace(instance, own, routes.value_at(instance, own))
         if not sharing.may_be_shared(instance, route):
             return
         values = routes.values_on(instance, route)
@@ -102,7 +99,7 @@ class Changes:
         except TypeError as error:
             advice = f"replace the whole attribute {route[0].key!r:.200}, or use a method"
             raise TypeError(f"{error}: {advice}") from None
-        self._unshared.add(id(routes.values_on(instance, route)[-1]))
+        self._unshared.add(id(routes.value_at(instance, route)))
 
 
 def _changed_copy(holder: Any, step: Step, value: Any) -> Any:

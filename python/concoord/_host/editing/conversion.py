@@ -34,6 +34,7 @@ class Model:
         examples = {type(it): it for it in reversed(self._values)}.values()
         self.examples: dict[Any, Any] = {parts.stored_type(it): it for it in examples}
         """One value of each type."""
+        self._at: dict[object, Model] = {}
 
     @functools.cached_property
     def keys(self) -> Model:
@@ -57,15 +58,20 @@ class Model:
 
     def at(self, key: object) -> Model:
         """Return the model for the value of a key or an attribute."""
-        return self._named.get(key, ANY)
+        if key not in self._named:
+            return ANY
+        if key not in self._at:
+            self._at[key] = Model(self._named[key])
+        return self._at[key]
 
     @functools.cached_property
     def _positions(self) -> dict[object, Model]:
         rows = map(parts.items_of, self._containers((tuple,)))
-        return _grouped(((at, len(row)), it) for row in rows for at, it in enumerate(row))
+        groups = _grouped(((at, len(row)), it) for row in rows for at, it in enumerate(row))
+        return {place: Model(values) for place, values in groups.items()}
 
     @functools.cached_property
-    def _named(self) -> dict[object, Model]:
+    def _named(self) -> dict[object, list[Any]]:
         named = (it if issubclass(type(it), dict) else parts.attributes_of(it) for it in self._values)
         return _grouped(pair for it in named for pair in dict.items(it))
 
@@ -113,11 +119,11 @@ def converted(value: Any, cls: Any, model: Model) -> Any:
     )
 
 
-def _grouped(pairs: Iterable[tuple[object, Any]]) -> dict[object, Model]:
+def _grouped(pairs: Iterable[tuple[object, Any]]) -> dict[object, list[Any]]:
     groups = collections.defaultdict(list)
     for key, value in pairs:
         groups[key].append(value)
-    return {key: Model(values) for key, values in groups.items()}
+    return groups
 
 
 def _is_plain_container(cls: type) -> bool:

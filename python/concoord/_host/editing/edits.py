@@ -122,7 +122,7 @@ def _is_ready_made(cls: type) -> bool:
 
 def _check_expected(instance: Any, name: str, expected: Given) -> None:
     route = routes.find(instance, expected.path)
-    present = MISSING if route is None else routes.values_on(instance, route)[-1]
+    present = MISSING if route is None else routes.value_at(instance, route)
     if present is MISSING:
         found = "does not exist"
     elif _is_expected(instance, present, expected):
@@ -166,7 +166,7 @@ def _assignment(
 ) -> _Change:
     path = given.path
     route = _route(instance, name, path)
-    old = routes.values_on(instance, route)[-1]
+    old = routes.value_at(instance, route)
     if stays_in_object(type(old)):
         advice = ": edit or delete its items" if type(old) is SortedDict else ""
         raise TypeError(f"{path.text!r} is a {type(old).__name__}, which an edit can't replace{advice}")
@@ -224,7 +224,7 @@ def _depth_and_index(change: _Change) -> tuple[int, int]:
 
 def _check_unchanged(instance: Any, change: _Change) -> None:
     """Refuse a path that an earlier change of the edit has removed, through a shared value."""
-    if routes.values_on(instance, change.route)[-1] is MISSING:
+    if routes.value_at(instance, change.route) is MISSING:
         raise ValueError(f"another path of the edit also changes {change.path.text!r}: omit one")
 
 

@@ -57,8 +57,8 @@ class Trial:
                     continue
                 reason = f"the object could not be saved and loaded after the edit of {path!r}"
                 raise TypeError(f"{reason}: {describe(error)}") from None
-            now = routes.values_on(start, rest)[-1]
-            later = routes.values_on(loaded[id(start)], rest)[-1]
+            now = routes.value_at(start, rest)
+            later = routes.value_at(loaded[id(start)], rest)
             if not (_have_same_length(now, later) if are_deleted else _are_equal(now, later)):
                 raise TypeError(
                     f"the edit of {path!r} would be lost when the object is next loaded, because "

@@ -21,7 +21,7 @@ from concoord._host.runtime import class_defaults
 from concoord._host.runtime.sorted_dict import SortedDict
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
 _QUOTED_NAME = re.compile(rf"(?<![^.])(?:{notation.QUOTED.pattern})(?![^.])")
 _NAME = re.compile(rf"(?P<quoted>{_QUOTED_NAME.pattern})|[^.]+")
@@ -76,7 +76,8 @@ def read(holder: Any, step: Step) -> Any:
     """Return a part of a holder, or `MISSING`."""
     if step.is_attribute:
         value = parts.attribute(holder, step.key)
-        return declared(type(holder), step.key) if is_default(holder, step) else value
+        is_of_class = value is MISSING and is_default(holder, step)
+        return declared(type(holder), step.key) if is_of_class else value
     if type(holder) is SortedDict:
         return holder.get(step.key, MISSING)
     base = parts.container_of(type(holder))
@@ -103,6 +104,11 @@ def values_on(start: Any, route: Sequence[Step]) -> list[Any]:
     return values
 
 
+def value_at(start: Any, route: Sequence[Step]) -> Any:
+    """Return the value at the end of a route, or `MISSING`."""
+    return functools.reduce(read, route, start)
+
+
 def item_start(values: Sequence[Any]) -> int | None:
     """Return the position of the item of a `SortedDict` in a result of `values_on`, if any."""
     return next((at for at, it in enumerate(values[:-1], 1) if type(it) is SortedDict), None)
@@ -124,11 +130,14 @@ def _step(holder: Any, name: Name) -> Step | None:
     attribute = Step(name.step.name, is_attribute=True)
     if not name.is_quoted and parts.attribute(holder, attribute.key) is not MISSING:
         return attribute
-    is_mapping = parts.container_of(type(holder)) in parts.MAPPINGS
-    for key in _keys(name, next(iter(dict.keys(holder)), "")) if is_mapping else [name.step.number]:
+    keys: Iterable[Any] = [] if name.step.number is None else [name.step.number]
+    if parts.container_of(type(holder)) in parts.MAPPINGS:
+        keys = _keys(name, next(iter(dict.keys(holder)), ""))
+    for key in keys:
+        item = Step(key, is_attribute=False)
         with contextlib.suppress(TypeError):  # the key can't be hashed
-            if (is_mapping or key is not None) and read(holder, Step(key, is_attribute=False)) is not MISSING:
-                return Step(key, is_attribute=False)
+            if read(holder, item) is not MISSING:
+                return item
     return attribute if not name.is_quoted and is_default(holder, attribute) else None
 
 

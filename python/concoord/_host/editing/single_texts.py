@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import datetime
 import decimal
 import enum
@@ -10,11 +9,11 @@ import functools
 import operator
 import re
 import uuid
-import zoneinfo
 from typing import Any
 
 from concoord._host.json.errors import MismatchError
 from concoord._host.json.shape import SINGLE
+from concoord._values import zones
 from concoord._values.field_types import standard_module
 
 DURATION = r"(?:(-?[0-9]{1,9}) days?, )?([0-9]{1,2}):([0-9]{2}):([0-9]{2}(?:\.[0-9]{1,6})?)"
@@ -22,7 +21,6 @@ DURATION = r"(?:(-?[0-9]{1,9}) days?, )?([0-9]{1,2}):([0-9]{2}):([0-9]{2}(?:\.[0
 
 _INTEGER = re.compile(r"[-+]?([0-9]{1,4000}|(?P<hexadecimal>0x[0-9a-f]+))")
 _FLOAT = re.compile(r"[-+]?(([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][-+]?[0-9]+)?|inf|nan)")
-_ZONE_NAME = re.compile(r"([^[]+)\[([\w/+-]+)\]")
 
 _EXPECTED: dict[type, str] = {
     bool: "True or False",
@@ -50,13 +48,12 @@ def read(text: str, cls: type, example: Any = None) -> Any:
     """
     try:
         value = _parsed(text, cls)
-    except (MismatchError, ValueError, LookupError, ArithmeticError, OSError):
+    except (MismatchError, ValueError, LookupError, ArithmeticError):
         raise MismatchError(f"expected {_expected(cls)}") from None
     check_zone(value, example)
-    if cls is datetime.datetime and example is not None and type(value.tzinfo) is datetime.timezone:
-        with contextlib.suppress(OverflowError):
-            if (zoned := value.astimezone(example.tzinfo)).utcoffset() == value.utcoffset():
-                return zoned
+    has_offset = cls is datetime.datetime and type(value.tzinfo) is datetime.timezone
+    if has_offset and example is not None:
+        return zones.with_same_offset(value, example.tzinfo) or value
     return value
 
 
@@ -88,19 +85,11 @@ def _parsed(text: str, cls: Any) -> Any:
     if cls is datetime.timedelta and (found := re.fullmatch(DURATION, text)):
         days, hours, minutes, seconds = map(float, found.groups("0"))
         return datetime.timedelta(days=days, hours=hours, minutes=minutes, seconds=seconds)
-    if cls is datetime.datetime:
-        return _moment(text)
-    return cls(text) if cls is complex or cls not in SINGLE else SINGLE[cls].read(text, {})
-
-
-def _moment(text: str) -> Any:
-    named = _ZONE_NAME.fullmatch(text)
-    iso = named[1] if named else text.replace(" UTC", "Z")
-    value = SINGLE[datetime.datetime].read(iso, {})
-    if named is None:
-        return value
-    zone = zoneinfo.ZoneInfo(named[2])
-    return value.astimezone(zone) if value.tzinfo else value.replace(tzinfo=zone)
+    if cls is datetime.datetime and text.endswith("]"):
+        return zones.parse(text)
+    if cls is complex or cls not in SINGLE:
+        return cls(text)
+    return SINGLE[cls].read(text.replace(" UTC", "Z"), {})
 
 
 def _member(text: str, cls: Any) -> Any:

@@ -8,6 +8,7 @@ other through a proxy, which `code/facets.py` does. So:
 - A class with its own `__getattribute__` is refused, because that method may hide any attribute.
 - In a *restricted* search, a path passes only through what the token would get as the value of the
   first attribute. The server restricts a search unless the token may see the whole state.
+- A default of the class is refused if the server says that the token may see only stored values.
 """
 
 from __future__ import annotations
@@ -19,12 +20,15 @@ import inspect
 import uuid
 from typing import TYPE_CHECKING, Any
 
+from concoord._base import rules
 from concoord._base.facets import Kind, declared, kind_of
 from concoord._base.paths import MISSING, Path, Step, storage_of
 from concoord._concoord import encode_within
-from concoord._host.runtime import copies
+from concoord._host.runtime import class_defaults, copies, field_paths
+from concoord._host.runtime.functions import Reference
+from concoord._host.state.layouts import stays_in_object
 from concoord._values import instances, iterators
-from concoord.exception import AccessDeniedError
+from concoord.exception import AccessDeniedError, ResultTooLargeError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -58,6 +62,9 @@ class _Layout:
         self._has_dict = bool(cls.__dictoffset__)
         self.computed = {name for name, kind in kinds.items() if kind not in _STORED_KINDS}
         """The public names of methods and properties."""
+        self.constants = {name for name, kind in kinds.items() if kind is Kind.CONSTANT}
+        """The public names of the other values in the class body."""
+        self.defaults = [it for it in class_defaults.names_of(cls) if it in self.constants]
 
     def attributes(self, instance: Any) -> Fields:
         """Return what an object stores, also under private and hidden names. Don't change it."""
@@ -77,7 +84,21 @@ def for_client(objects: ClassObjects, cls: type, names: list[str], search: Searc
     The values are no copies, since the worker encodes them before any object changes.
     """
     read = _reader(cls, search)
-    return objects.read(names, lambda found: list(map(read, found)))
+
+    def read_page(found: list[Any]) -> list[Fields]:
+        rows: list[Fields] = []
+        try:
+            rows.extend(map(read, found))
+            if not (search.fields is True or search.is_restricted or _can_send(rows, None)):
+                rows.clear()
+                rows.extend(_checked(read(it), it) for it in found)
+        except (TypeError, ResultTooLargeError) as error:
+            raise type(error)(f"in the object {names[len(rows)]!r:.200}, {error}") from None
+        return rows
+
+    rows = objects.read(names, read_page)
+    _check_paths(objects, cls, search, rows, is_for_client=True)
+    return rows
 
 
 def for_method(objects: ClassObjects, cls: type, names: list[str], search: Search) -> list[Fields]:
@@ -89,27 +110,47 @@ def for_method(objects: ClassObjects, cls: type, names: list[str], search: Searc
     while len(rows) < len(names):
         unread = names[len(rows) :]
         rows += objects.read(unread, lambda found: [copies.copy(read(it)) for it in found])
+    _check_paths(objects, cls, search, rows, is_for_client=False)
     return rows
 
 
-def all_fields(instance: Any) -> Fields:
-    """Return the public stored attributes of an object, as far as they can be sent."""
-    layout = _layout_of(type(instance))
-    return {
-        name: value
-        for name, value in layout.attributes(instance).items()
-        if type(name) is str
-        and not name.startswith("_")
-        and name not in layout.computed
-        and _can_send(value, instance)
-    }
+def all_fields(instance: Any, *, hides_defaults: bool = False) -> Fields:
+    """Return the public attributes of an object, with its defaults, and without a `SortedDict`."""
+    cls = type(instance)
+    layout = _layout_of(cls)
+    stored = layout.attributes(instance)
+    found = {}
+    for name, value in stored.items():
+        if type(name) is not str or name.startswith("_") or name in layout.computed:
+            continue
+        if _can_send(value, instance):
+            found[name] = value
+        elif rules.current.has_complete_fields and not _is_never_sent(type(value)):
+            raise _unsendable(name, value, instance)
+    for name in layout.defaults if rules.current.has_complete_fields else ():
+        # The class body may also have tools such as a logger, which are no data of the object.
+        if name not in stored and _can_send(declared(cls, name), instance):
+            found[name] = field_paths.default_of(cls, name, hides_defaults=hides_defaults)
+    return found
+
+
+def _check_paths(
+    objects: ClassObjects, cls: type, search: Search, rows: list[Fields], *, is_for_client: bool
+) -> None:
+    """Refuse a path whose first attribute no object can have."""
+    if search.fields is True or not rules.current.has_complete_fields:
+        return
+    for path in search.fields or ():
+        if not any(path in row for row in rows):
+            first = path.partition(".")[0]
+            field_paths.check_possible(objects, cls, first, is_for_client=is_for_client)
 
 
 def _reader(cls: type, search: Search) -> Callable[[Any], Fields]:
     """Return the function that reads the fields of one object."""
     layout = _layout_of(cls)
     if search.fields is True:
-        return all_fields
+        return functools.partial(all_fields, hides_defaults=search.hides_defaults)
     paths = [Path(it) for it in search.fields or ()]
     for first in (path.steps[0].name for path in paths):
         if first in layout.computed:
@@ -117,32 +158,55 @@ def _reader(cls: type, search: Search) -> Callable[[Any], Fields]:
                 f"{cls.__name__}.{first} is not stored, and fields runs no code: name a read-only "
                 "method with call="
             )
-    if search.is_restricted:
-        return functools.partial(_at_paths, layout, paths, _follow_sent)
-    if any(len(path.steps) > 1 for path in paths):
-        return functools.partial(_at_paths, layout, paths, _follow)
-    return functools.partial(_named, layout, [path.text for path in paths])
+    read = functools.partial(_at_paths, layout, paths, search)
+    if search.is_restricted or any(len(path.steps) > 1 for path in paths):
+        return read
+    return functools.partial(_named, layout, [path.text for path in paths], read)
 
 
-def _named(layout: _Layout, names: Sequence[str], instance: Any) -> Fields:
-    """Do the work of `_at_paths` more quickly, if each path is only the name of an attribute."""
+def _named(
+    layout: _Layout, names: Sequence[str], read: Callable[[Any], Fields], instance: Any
+) -> Fields:
+    """Do the work of `read` more quickly, if each path is only the name of a stored attribute."""
     stored = layout.attributes(instance)
     try:
         return {name: stored[name] for name in names}
     except KeyError:
-        return {name: stored[name] for name in names if name in stored}
+        return read(instance)
 
 
-def _at_paths(
-    layout: _Layout, paths: list[Path], follow: Callable[[Path, Any, Any], Any], instance: Any
-) -> Fields:
+def _at_paths(layout: _Layout, paths: list[Path], search: Search, instance: Any) -> Fields:
     stored = layout.attributes(instance)
+    follow = _follow_sent if search.is_restricted else _follow
+    is_complete = rules.current.has_complete_fields
     found = {}
     for path in paths:
-        first = stored.get(path.steps[0].name, MISSING)
-        if first is not MISSING and (value := follow(path, instance, first)) is not MISSING:
+        name = path.steps[0].name
+        first = stored.get(name, MISSING)
+        if first is MISSING and is_complete and name in layout.constants:
+            first = field_paths.default_of(type(instance), name, hides_defaults=search.hides_defaults)
+        if first is MISSING:
+            continue
+        value = follow(path, instance, first)
+        if value is MISSING and is_complete:
+            value = _follow_further(path, first, search)
+        if value is not MISSING:
             found[path.text] = value
     return found
+
+
+def _follow_further(path: Path, first: Any, search: Search) -> Any:
+    """Follow a path also through defaults and indexes, and raise where it can't go on."""
+    value = first
+    for step in path.steps[1:]:
+        part = field_paths.part_of(value, step, path, hides_defaults=search.hides_defaults)
+        is_item = type(value) in (list, tuple)
+        if part is MISSING or (
+            search.is_restricted and not is_item and _sent_part(value, step) is not part
+        ):
+            return MISSING
+        value = part
+    return value
 
 
 def _follow(path: Path, instance: Any, first: Any) -> Any:
@@ -155,7 +219,7 @@ def _follow_sent(path: Path, instance: Any, first: Any) -> Any:
     if not _can_send(first, instance):
         attribute = f"{type(instance).__name__}.{path.steps[0].name}"
         if len(path.steps) == 1:
-            raise TypeError(f"{attribute} can't be sent: leave it out, or use fields=True")
+            raise TypeError(f"{attribute} can't be sent: leave it out of fields")
         raise AccessDeniedError(
             f"{attribute} can't be sent as a whole, so a path into it needs a token with --admin "
             "for the class"
@@ -174,6 +238,32 @@ def _sent_part(value: Any, step: Step) -> Any:
         *_, compared, others = parts
         return dict(compared + others).get(step.name, MISSING)
     return dict.get(value, step.key_in(value), MISSING) if isinstance(value, dict) else MISSING
+
+
+def _is_never_sent(cls: type) -> bool:
+    """Return whether this is a `SortedDict`, a lock or a result of `concoord.get`."""
+    return stays_in_object(cls) or issubclass(cls, Reference)
+
+
+def _checked(fields: Fields, instance: Any) -> Fields:
+    for path, value in fields.items():
+        if not _can_send(value, instance):
+            raise _unsendable(path, value, instance)
+    return fields
+
+
+def _unsendable(path: str, value: Any, instance: Any) -> Exception:
+    """Return the error for a value that `_can_send` has refused."""
+    start = f"{type(instance).__name__}.{path} can't be sent"
+    advice = "To get the other attributes, name them in a search with fields=[...]"
+    if _needs_code(value, instance):
+        return TypeError(f"{start}, because it is a {type(value).__name__}. {advice}")
+    try:
+        encode_within(value, iterators.BYTES_MAX)
+    except (TypeError, ValueError) as error:
+        return TypeError(f"{start}: {error}. {advice}")
+    limit = f"{iterators.BYTES_MAX >> 20} MiB"
+    return ResultTooLargeError(f"{start}, because it takes more than {limit}. {advice}")
 
 
 def _needs_code(value: Any, instance: Any) -> bool:

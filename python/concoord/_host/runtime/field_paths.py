@@ -1,0 +1,99 @@
+"""Handles the paths of `fields` that lead to no stored attribute or key.
+
+A row lacks a path only if its object has no such value. A value that the object has is given, or
+the search raises. So does a search whose path no object of the class can have.
+"""
+
+from __future__ import annotations
+
+import collections
+from typing import TYPE_CHECKING, Any
+
+from concoord._base.facets import Kind, declared, kind_of
+from concoord._base.paths import MISSING, Path, Step, storage_of
+from concoord._base.search import PAGE_ROWS_MAX
+from concoord._host.runtime import class_defaults, possible_attributes
+from concoord._host.runtime.functions import Reference
+from concoord._host.runtime.sorted_dict import END, SortedDict
+from concoord._values import caller_warnings
+from concoord.exception import AccessDeniedError
+
+if TYPE_CHECKING:
+    from concoord._concoord import ClassObjects
+
+SCANNED_MAX = 10_000
+"""The most objects in which a client's search looks for an attribute that the code lacks."""
+
+SCANNED_PAGES_MAX = 16
+"""A limit for the same scan if the objects are large."""
+
+
+def default_of(cls: type, name: str, *, hides_defaults: bool) -> Any:
+    """Return a value of the class body, unless the client's token may see only stored values."""
+    if hides_defaults:
+        raise AccessDeniedError(
+            f"an object has only its class's default for {cls.__name__}.{name}, which needs a "
+            "token with --attributes for the class"
+        )
+    return declared(cls, name)
+
+
+def part_of(holder: Any, step: Step, path: Path, *, hides_defaults: bool) -> Any:
+    """Return the part of a value that a step names, or `MISSING` if there is no such part."""
+    cls = type(holder)
+    storage = storage_of(cls)
+    stored = storage.read(holder, step)
+    if storage.is_open and stored is not MISSING:
+        return stored
+    for base in list, tuple, collections.deque:
+        if storage.is_open and issubclass(cls, base) and step.number is not None:
+            has_item = -base.__len__(holder) <= step.number < base.__len__(holder)
+            return base.__getitem__(holder, step.number) if has_item else MISSING
+    if storage.is_open and step.name in class_defaults.names_of(cls):
+        return default_of(cls, step.name, hides_defaults=hides_defaults)
+    kind = kind_of(cls, step.name)
+    is_computed = kind is Kind.PROPERTY or (kind is Kind.SLOT and not storage.is_open)
+    if is_computed or stored is not MISSING or issubclass(cls, (SortedDict, Reference)):
+        raise TypeError(
+            f"fields can't read {path.text!r}, because {step.name!r} is no stored part of a "
+            f"{cls.__name__} in this object: shorten the path, or name a read-only method with call="
+        )
+    return MISSING
+
+
+def check_possible(objects: ClassObjects, cls: type, name: str, *, is_for_client: bool) -> None:
+    """Raise `LookupError` if no object of a class has an attribute, and its code sets none."""
+    if possible_attributes.is_possible(cls, name):
+        return
+    is_stored = _is_stored(objects, name, is_for_client=is_for_client)
+    if is_stored is None:
+        caller_warnings.add(
+            f"fields names the attribute {name!r:.100}, which the code of {cls.__name__} never sets"
+        )
+    elif not is_stored:
+        raise LookupError(
+            f"no object of {cls.__name__} has the attribute {name!r:.100}, and the code of that "
+            "class never sets it: correct the path in fields"
+        )
+
+
+def _is_stored(objects: ClassObjects, wanted: str, *, is_for_client: bool) -> bool | None:
+    """Look for an attribute of earlier code in all objects. Return `None` if there are too many."""
+    # The size of a page depends on the cache, so it must not decide the result of a method.
+    count_max = SCANNED_MAX if is_for_client else PAGE_ROWS_MAX
+    pages_max = SCANNED_PAGES_MAX if is_for_client else count_max
+    if objects.total() > count_max:
+        return None
+    unread = objects.names(b"", END, is_reverse=False, offset=0, count=count_max)
+    for _ in range(pages_max):
+        if not unread:
+            break
+        found = objects.read(unread, lambda page: [_stores(it, wanted) for it in page])
+        if any(found):
+            return True
+        del unread[: len(found)]
+    return None if unread else False
+
+
+def _stores(instance: Any, name: str) -> bool:
+    return storage_of(type(instance)).read(instance, Step(name)) is not MISSING

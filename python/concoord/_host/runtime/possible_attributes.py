@@ -1,0 +1,105 @@
+"""Tells whether the code of a class may give its objects an attribute.
+
+The answer must never be a wrong "no". So an attribute is possible if any code that the class leads
+to mentions its name, and each attribute is possible if that code assigns attributes by their names.
+"""
+
+from __future__ import annotations
+
+import functools
+import gc
+import sys
+from types import CodeType, FunctionType, ModuleType
+from typing import TYPE_CHECKING, Any
+
+from concoord._host.runtime.determinism import Apart
+from concoord._values.adapter import annotations_of
+from concoord._values.kinds import is_model
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_BY_ANY_NAME = {"__dict__", "setattr", "__setattr__", "vars", "exec", "eval"}
+
+_COPYING_HOOKS = "__getstate__", "__setstate__"
+"""These use `__dict__` for the attributes that an object has already."""
+
+_KNOWN_PACKAGES = {*sys.stdlib_module_names, "concoord", "pydantic", "attr"}
+"""Their code gives an object only the attributes that its class declares."""
+
+_INSTALL_FOLDERS = "site-packages", "dist-packages"
+
+
+def is_possible(cls: type, name: str) -> bool:
+    """Return whether an object of a class may get an attribute with this name."""
+    names = _mentioned_names(cls)
+    return name in names or not names.isdisjoint(_BY_ANY_NAME)
+
+
+@functools.lru_cache(maxsize=1024)
+def _mentioned_names(cls: Any) -> set[str]:
+    if is_model(cls) and cls.model_config.get("extra") == "allow":
+        return _BY_ANY_NAME
+    # Evaluating annotations may run user code, and replicas fill this cache during different calls.
+    with Apart():
+        names = {it for base in cls.__mro__ for it in annotations_of(base, at_any_version=True)}
+    names |= {it for base in cls.__mro__ for it in vars(base) if not str(it).startswith("_")}
+    packages = {_package_of(it.__module__) for it in cls.__mro__} - _KNOWN_PACKAGES
+    pending: list[Any] = list(cls.__mro__)
+    seen = set(map(id, pending))
+    # The list grows during the loop.
+    for code in pending:
+        if type(code) is FunctionType:
+            is_own = _is_own(code.__globals__.get("__name__"), packages)
+            mentioned = set(_names_in(code.__code__)) if is_own else set()
+            names |= mentioned - _BY_ANY_NAME if code.__name__ in _COPYING_HOOKS else mentioned
+            used = [*_globals_of(code, mentioned), *(code.__closure__ or ()), vars(code)]
+        else:
+            is_own = _is_own(code.__module__, packages)
+            used = [*vars(code).values(), *code.__bases__] if is_own else []
+        new = {id(it): it for it in _code_in(used) if id(it) not in seen}
+        seen.update(new)
+        pending += new.values()
+    return names
+
+
+def _package_of(module: object) -> str:
+    return str(module).partition(".")[0]
+
+
+def _is_own(module: object, packages: set[str]) -> bool:
+    """Return whether a module belongs to the user, or to the package of a base class."""
+    if _package_of(module) in packages or str(module).startswith("concoord.object."):
+        return True
+    file = str(getattr(sys.modules.get(str(module)), "__file__", ""))
+    is_installed = any(it in file for it in _INSTALL_FOLDERS)
+    return _package_of(module) not in _KNOWN_PACKAGES and not is_installed
+
+
+def _names_in(code: CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for constant in code.co_consts:
+        if type(constant) is CodeType:
+            yield from _names_in(constant)
+
+
+def _globals_of(function: FunctionType, names: set[str]) -> list[Any]:
+    """Return the values that these names have in a function's module, and in modules that it uses."""
+    # A function may also import a module itself.
+    found: list[Any] = [sys.modules.get(it) for it in names]
+    found += map(function.__globals__.get, names)
+    seen: set[int] = set()
+    for value in found:
+        if type(value) is ModuleType and id(value) not in seen:
+            seen.add(id(value))
+            found += map(vars(value).get, names)
+    return found
+
+
+def _code_in(values: list[Any], levels: int = 3) -> Iterator[Any]:
+    """Yield the functions and classes among values, and in wrappers such as a property."""
+    for value in values:
+        if type(value) is FunctionType or issubclass(type(value), type):
+            yield value
+        elif levels and type(value) is not ModuleType:
+            yield from _code_in(gc.get_referents(value), levels - 1)
