@@ -67,6 +67,10 @@ class Invoice:
     def secret(self) -> str:
         return self._secret
 
+    @concoord.readonly
+    def all_lines(self) -> tuple[int, dict[str, Any]]:
+        return len(self.lines), dict(self.lines)
+
     @concoord.atomic
     def edit_other(self, name: str) -> None:
         concoord.edit(concoord.get(Invoice, name), {"note": "from a method"})

@@ -2,6 +2,9 @@
 
 import collections
 import dataclasses
+import datetime
+import logging
+from typing import ClassVar
 
 import concoord
 
@@ -36,9 +39,7 @@ class Receipt:
         self.buyer = buyer
         self.data = Amount(cents, {"gift": cents > 100})
         self.tags = list(tags)
-        self.card = Card()
         self.lines = concoord.SortedDict({1: "tea"})
-        self.mixed = {"open": 1, "card": Card()}
         self._secret = "hidden"
         vars(self)["pin"] = 1234
 
@@ -52,6 +53,10 @@ class Receipt:
 
     def set(self, **values):
         vars(self).update(values)
+
+    def keep_card(self):
+        self.card = Card()
+        self.mixed = {"open": 1, "card": Card()}
 
     def keep_ordered(self):
         self.ordered = collections.OrderedDict(key=1)
@@ -73,6 +78,43 @@ class Slotted:
         pass
 
 
+def _stamp(loan):
+    loan.stamped = True
+
+
+class Loan:
+    """Has defaults, and sets no attribute by a computed name."""
+
+    RATE = 2
+    kind: ClassVar[str] = "book"
+    log = logging.getLogger("loans")
+    shelf = "main"
+
+    def __init__(self, days=1):
+        self.days = days
+        self.due = datetime.date(2030, 1, 31)
+        self.notes = concoord.SortedDict({1: "a"})
+
+    def move(self):
+        self.shelf = "cellar"
+
+    def flag(self):
+        self.flagged = True
+        _stamp(self)
+
+    def keep(self, value):
+        self.kept = value
+
+    def keep_card(self):
+        self.kept = Card()
+
+    def keep_text(self, size):
+        self.kept = "x" * size
+
+    def keep_file_name(self):
+        self.kept = "\udcff"
+
+
 class Masked:
     def __init__(self):
         self.password = "secret"
@@ -84,7 +126,7 @@ class Masked:
 class Auditor:
     """Searches in methods."""
 
-    __concoord_needs__ = Receipt, Buyer, Slotted, Masked
+    __concoord_needs__ = Receipt, Buyer, Slotted, Masked, Loan
 
     @concoord.readonly
     def find(self, cls, *values, **options):
@@ -129,6 +171,10 @@ class Auditor:
     def create_large(self, count, size):
         for number in range(count):
             concoord.get(Receipt, number, buyer=None, cents=number).set(scan=bytes(size))
+
+    @concoord.atomic
+    def lend_card(self, name):
+        concoord.get(Loan, name).keep_card()
 
     def find_plainly(self):  # concoord: ignore
         return concoord.find(Receipt)

@@ -12,6 +12,7 @@ import json
 import subprocess
 import threading
 
+import pydantic
 import pytest
 from edited import Customer, Invoice, Login, Price, Settings, Status
 from playwright.sync_api import expect
@@ -103,6 +104,8 @@ def test_each_kind_of_proxy_edits_alone_and_in_transactions(cluster, db, name):
                     concoord.edit(proxy, {"price.cents": 2}, expect={"price.cents": 1})
                     await concoord.edit(proxy, {"price.cents": 3}, expect={"price.cents": 2})
                 assert await session.get(Invoice, name).price == Price(3)
+            await concoord.edit(usual, {"note": 5}, delete=["lines.tea"], change_types=True)
+            assert (invoice.note, invoice.all_lines()) == (5, (0, {}))
 
     asyncio.run(edit_with_asyncio())
 
@@ -148,6 +151,8 @@ def test_history_has_change_and_caller_but_watch_has_no_values(
     second, first = itertools.islice(concoord.history(db.get(Invoice, name)), 2)
     assert first.kwargs == {"changes": {"_secret": "a"}, "expect": {"note": "new"}}
     assert second.kwargs == {"changes": {"_secret": "b"}}
+    assert first.value == [{"path": "_secret", "old": "'hidden'", "new": "'a'"}]
+    assert second.value == [{"path": "_secret", "old": "'a'", "new": "'b'"}]
     assert {(it.method, it.caller.token) for it in (first, second)} == {(EDIT, "editor")}
     assert cluster.replicas[0].log.count('"event":"edit"') >= 1
 
@@ -159,6 +164,33 @@ def test_history_hides_values_of_unrecorded_class(cluster, db):
     assert record.method == EDIT
     assert "first" not in repr(record)
     assert "second" not in repr(record)
+    assert (record.value, record.unrecorded) == ([{"path": "password"}], True)
+
+
+def history_lines(cluster, *words):
+    whole = [*CONCOORD, "objects", "history", "-b", cluster.address, *words]
+    return subprocess.run(whole, capture_output=True, text=True, check=True).stdout
+
+
+def test_history_names_edited_paths_and_has_keys_only_if_recorded(cluster, db, name):
+    settings = db.get(Settings, name, owner="ada")
+    concoord.edit(settings, {"owner": "bob", "limits.daily.cents": 77})
+    with pytest.raises(LookupError):
+        concoord.edit(settings, {"limits.weekly": 77})
+    with db.transaction():
+        concoord.edit(settings, delete=["limits.daily"])
+    shown = history_lines(cluster, "Settings", name)
+    for words in "edited owner, edited limits.*.*  ", "edit(...)", "↳ deleted limits.*  ":
+        assert words in shown
+    assert not any(it in repr(list(concoord.history(settings))) for it in ("daily", "weekly", "bob"))
+
+    invoice = db.get(Invoice, name)
+    concoord.edit(invoice, {"price.cents": 164}, delete=["lines.tea"])
+    concoord.edit(invoice, {"known": {"pin": pydantic.SecretStr("hunter2")}})
+    shown = history_lines(cluster, "Invoice", name)
+    assert "edited price.cents: 500 → 164, deleted lines.tea: {'count': 1}  done" in shown
+    assert "edited known" in shown
+    assert "hunter2" not in repr(list(concoord.history(invoice)))
 
 
 def test_token_with_all_rights_of_2_3_cannot_edit(cluster, db, gateway, name, old_token, tmp_path):
@@ -196,12 +228,12 @@ def test_right_to_edit_covers_only_edits_of_its_pattern(cluster, db, name, tmp_p
 
 
 def test_command_converts_texts_and_shows_old_and_new_values(cluster, db, name):
-    changes = "status=paid", "price.cents=7", "rate=0.070", "note=a=\x1b[1m", "tags:=[1]"
+    changes = "status=paid", "price.cents=7", "rate=0.070", "note=a=\x1b[1m", 'tags:=["c"]'
     dated = 'known:={"$date": "2030-06-01"}'
     done = command(cluster, "Invoice", name, *changes, dated, "--expect", "status=OPEN")
     assert [line.split() for line in done.stdout.splitlines()] == [
         ["PATH", "OLD", "NEW"],
-        ["tags", "set('a',", "'b')", "(set)", "[1]", "(list)"],
+        ["tags", "set('a',", "'b')", "set('c')"],
         ["known", "None", "(NoneType)", "2030-06-01", "(date)"],
         ["status", "Status.OPEN", "Status.PAID"],
         ["price.cents", "500", "7"],
@@ -217,11 +249,20 @@ def test_command_converts_texts_and_shows_old_and_new_values(cluster, db, name):
     assert (change["path"], change["old"], change["new"]) == ("weight", "1.5", "2.0")
 
 
+def test_command_deletes_items_and_changes_types(cluster, db, name):
+    done = command(cluster, "Invoice", name, "--delete", "lines.tea")
+    assert done.stdout.splitlines()[1].split() == ["lines.tea", "{'count':", "1}", "(deleted)"]
+    assert command(cluster, "Invoice", name, "note:=5", "weight=a", "--change-types").returncode == 0
+    invoice = db.get(Invoice, name)
+    assert (invoice.note, invoice.weight, invoice.all_lines()) == (5, "a", (0, {}))
+
+
 @pytest.mark.parametrize(
     ("words", "code", "message"),
     [
-        (["number=one"], 7, "'number': expected an integer"),
-        (["known=5"], 7, "write PATH:=JSON"),
+        (["number=one"], 7, "'number': expected an integer such as 42\n"),
+        (["note:=5"], 7, "To store another type, pass --change-types"),
+        ([], 2, "PATH=TEXT"),
         (["note=a", "--expect", "known=5"], 7, "ConflictError: 'known' of Invoice"),
         (["note"], 2, "write PATH=TEXT or PATH:=JSON"),
         (["note:=1, 2"], 2, "after := write JSON"),
@@ -245,12 +286,16 @@ def test_http_edits_once_for_each_key(db, gateway, name, editor_token):
     for _ in range(2):
         assert api.ask("POST", path, body, Idempotency_Key="edit") == [change]
     assert api.ask("POST", path, body) == "422 raised"
-    for mistaken in {}, [{"note": "a"}], {"note": "a"}, {"changes": [1]}, b"{":
+    for mistaken in {}, [{"note": "a"}], {"note": "a"}, {"changes": [1]}, {"delete": "note"}, b"{":
         assert api.ask("POST", path, mistaken) == "400 bad-request"
     arguments = {"changes": {"rate": {"$decimal": "0.5"}}}
     inner = {"class": "Invoice", "name": name, "method": EDIT, "args": arguments}
     assert api.ask("POST", "transaction", {"calls": [inner]}) == {"results": [None]}
     assert db.get(Invoice, name).rate == decimal.Decimal("0.5")
+    assert api.ask("POST", path, {"changes": {"note": 5}}) == "422 raised"
+    body = {"changes": {"note": 5}, "delete": ["lines.tea"], "change_types": True}
+    changed, deleted = api.ask("POST", path, body)
+    assert (changed["new_type"], deleted["path"], deleted["deleted"]) == ("int", "lines.tea", True)
     assert "/v1/objects/{class}/edit" in api.ask("GET", "openapi.json")["paths"]
 
 

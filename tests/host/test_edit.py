@@ -7,11 +7,14 @@ import copy
 import dataclasses
 import datetime
 import decimal
+import enum
 import functools
 import logging
+import pathlib
 import random
 import types
 import uuid
+import zoneinfo
 from typing import Any, NamedTuple
 
 import attrs
@@ -22,9 +25,9 @@ from support.frames import CallInfo, Raised, Refused, WorkerProcess
 
 import concoord
 from concoord._base.interface import CREATE, EDIT
-from concoord._host.editing import advice, typed_texts
+from concoord._host.editing import advice, routes, sharing, typed_texts
 from concoord._host.json.errors import MismatchError
-from concoord._host.state.state_tree import stable_text
+from concoord._host.state.state_tree import show, stable_text
 from concoord.exception import (
     BrokenReferenceError,
     ConflictError,
@@ -91,8 +94,51 @@ class Doubling:
         return 2 * self.cents
 
 
+class Forgetful:
+    def __init__(self) -> None:
+        self.cents = 1
+        self.seen = [1]
+
+    def __getstate__(self) -> dict[str, int]:
+        return {"cents": self.cents}
+
+    def __setstate__(self, state: dict[str, int]) -> None:
+        self.cents = state["cents"]
+        self.seen = [1 // self.cents or 1]
+
+
+class Packed:
+    def __init__(self, kept: int = 0) -> None:
+        self.kept = kept
+        self.lost = 1
+
+    def __concoord_snapshot__(self) -> int:
+        return self.kept
+
+    def __concoord_restore__(self, kept: int) -> None:
+        self.kept = kept
+
+
+class Tagged:
+    by_tag = concoord.Index(concoord.each("tags"))
+
+    def __init__(self, tags: list[str]) -> None:
+        self.tags = tags
+        self.data = {"tags": tags}
+
+
+class Access(enum.Flag):
+    READ = 1
+    WRITE = 2
+
+
 class Box:
     shared = 1
+    options = {"size": 1}  # noqa: RUF012
+
+    @functools.cached_property
+    def total(self) -> int:
+        return self.data.double + 1
 
     def __init__(self, data: Any = None) -> None:
         self.data = data
@@ -146,10 +192,20 @@ def test_edit_replaces_public_and_private_values(db: LocalObjects) -> None:
         ({"absent": 1}, None, LookupError, "no stored value at 'absent'"),
         ({"number": 2}, None, DuplicateError, "by_number"),
         ({"customer": "bob"}, None, BrokenReferenceError, "bob"),
-        ({"number": {"a": 1}}, None, TypeError, "by_number"),
+        ({"customer": {"a": 1}}, None, TypeError, "by_customer"),
+        ({"number": 1.5}, None, TypeError, "'number': the present type is int.*change_types=True"),
+        ({"number": True}, None, TypeError, "this bool has no exact conversion"),
+        ({"number": "one"}, None, TypeError, "expected an integer"),
+        ({"rate": 0.1 + 0.2}, None, TypeError, "no exact conversion"),
+        ({"weight": 2**60 + 1}, None, TypeError, "no exact conversion"),
+        ({"status": "late"}, None, TypeError, "one of OPEN, PAID"),
+        ({"tags": ["a", "a"]}, None, TypeError, "would drop some"),
+        ({"tags": ["a", 1]}, None, TypeError, r"'tags'\[1\]: the present type is str"),
+        ({"tags": "ab"}, None, TypeError, "the present type is set"),
+        ({"sent_at": datetime.datetime(2030, 1, 1)}, None, TypeError, "with an offset"),
         ({"price": Price(1), "price.cents": 2}, None, ValueError, "both 'price' and 'price.cents'"),
         ({"lines": {}}, None, TypeError, "is a SortedDict"),
-        ({"lines.tea": 1}, None, LookupError, "no stored value"),
+        ({"lines.gin": 1}, None, LookupError, "no stored value"),
         ({"lines._place": 1}, None, LookupError, "no stored value"),
         ({"status._value_": 1}, None, LookupError, "no stored value"),
         ({"id.int": 1}, None, LookupError, "no stored value"),
@@ -213,10 +269,12 @@ def test_frozen_value_is_replaced_by_changed_copy(db: LocalObjects, source: str)
     "source",
     ["Model()", "Validated(1)", "Guarded(1)", "Opaque(1)", "types.SimpleNamespace(cents=1)"],
 )
-def test_mutable_value_is_copied_too_without_its_setter(db: LocalObjects, source: str) -> None:
+def test_shared_value_changes_for_all_references_without_its_setter(db: LocalObjects, source: str) -> None:
     box = box_with(db, source)
+    box.run("self.further = {'pair': ([self.data], 1)}")
     concoord.edit(box, {"data.cents": 5})
-    assert box.ask("self.data.cents, self.alias.cents") == (5, 1)
+    assert box.ask("self.data.cents") == 5
+    assert box.ask("self.data is self.alias is self.further['pair'][0][0]")
 
 
 def test_cached_property_is_no_stored_value(db: LocalObjects) -> None:
@@ -256,12 +314,176 @@ def test_edit_leaves_values_of_the_code_unchanged(db: LocalObjects) -> None:
         ("Box", "data.shared"),
         ("logging", "data.root"),
         ("logging.getLogger('edit')", "data.level"),
-        ("None", "shared"),
         ("None", "computed"),
     ]:
         with pytest.raises(LookupError):
             concoord.edit(box_with(db, source), {path: 5})
     assert (Box.shared, logging.getLogger("edit").level) == (1, 0)
+
+
+@pytest.mark.parametrize(
+    ("path", "given", "stored"),
+    [
+        ("status", "paid", Status.PAID),
+        ("rate", 10.5, decimal.Decimal("10.5")),
+        ("rate", 3, decimal.Decimal(3)),
+        ("number", "5000", 5000),
+        ("number", 7.0, 7),
+        ("weight", 2, 2.0),
+        ("due", "2030-06-01", datetime.date(2030, 6, 1)),
+        ("tags", ["gift"], {"gift"}),
+        ("price", {"currency": "USD", "cents": "7"}, Price(7, "USD")),
+        ("note", None, None),
+        ("known", [1], [1]),
+    ],
+)
+def test_value_gets_the_present_type(db: LocalObjects, path: str, given: Any, stored: Any) -> None:
+    invoice = db.get(Invoice, 1)
+    concoord.edit(invoice, {path: given})
+    assert repr(getattr(invoice, path)) == repr(stored)
+    concoord.edit(invoice, {"weight": "5"}, change_types=True)
+    assert invoice.weight == "5"
+
+
+def test_parts_of_a_container_keep_their_types(db: LocalObjects) -> None:
+    box = box_with(db, "{7: [decimal.Decimal(1)], 8: [{'v': 1}, {'v': '5'}], 9: (1.5, Status.OPEN)}")
+    concoord.edit(box, {"data": {"7": [2.5, "3"], 8: [{"v": "6"}], 9: [1, "paid"], 10: "007"}})
+    expected = {
+        7: [decimal.Decimal("2.5"), decimal.Decimal(3)],
+        8: [{"v": "6"}],
+        9: (1.0, Status.PAID),
+        10: "007",
+    }
+    assert box.ask("repr(self.data)") == repr(expected)
+
+
+def test_default_of_the_class_is_overridden_for_one_object(db: LocalObjects) -> None:
+    box = box_with(db, "None")
+    with pytest.raises(ConflictError), db.transaction():  # noqa: PT012
+        concoord.edit(box, {"shared": 2})
+        concoord.edit(box, {"shared": 3}, expect={"shared": 1})
+    assert box.ask("'shared' not in vars(self)")
+    concoord.edit(box, {"shared": "2", "options.size": 2}, expect={"shared": 1})
+    assert box.ask("self.shared, self.options") == (2, {"size": 2})
+    assert (Box.shared, Box.options) == (1, {"size": 1})
+
+
+def test_edit_empties_the_caches_on_its_path(db: LocalObjects) -> None:
+    box = box_with(db, "Doubling(1)")
+    box.run("self.data.double, self.total")
+    concoord.edit(box, {"data.cents": 5})
+    assert box.ask("self.alias.double, self.total") == (10, 11)
+
+
+def test_edit_that_would_not_last_is_refused(db: LocalObjects) -> None:
+    box = box_with(db, "Forgetful()")
+    for arguments in {"changes": {"data.seen": [7]}}, {"delete": ["data.seen.0"]}:
+        with pytest.raises(TypeError, match="would be lost when the object is next loaded"):
+            concoord.edit(box, **arguments)
+    with pytest.raises(TypeError, match=r"could not be saved and loaded.*ZeroDivisionError"):
+        concoord.edit(box, {"data.cents": 0})
+    concoord.edit(box, {"data.cents": 2})
+    assert box.ask("self.data.cents, self.data.seen") == (2, [1])
+
+    packed = LocalObjects(Packed).get(Packed, "a", kept=1)
+    with pytest.raises(TypeError, match="would be lost"):
+        concoord.edit(packed, {"kept": 2, "lost": 2})
+    concoord.edit(packed, {"kept": 3})
+    assert (packed.kept, packed.lost) == (3, 1)
+
+
+def test_edit_drops_no_sorted_dict(db: LocalObjects) -> None:
+    box = box_with(db, "{'profile': types.SimpleNamespace(notes=concoord.SortedDict(a=1))}")
+    for arguments in {"changes": {"data.profile": None}}, {"delete": ["data.profile"]}:
+        with pytest.raises(TypeError, match="contains a SortedDict, which would be lost"):
+            concoord.edit(box, **arguments)
+    concoord.edit(box, {"alias": None})
+    assert box.ask("dict(self.data['profile'].notes)") == {"a": 1}
+
+
+def test_path_enters_a_sorted_dict_and_deletes_items(db: LocalObjects) -> None:
+    box = box_with(db, "concoord.SortedDict({1: {'text': 'pin 1234'}, 2: (1, 2), 3: 'c', 4: 'd'})")
+    changes = {"data.1.text": "[removed]", "data.2.0": 7, "data.3": "C"}
+    before = box.ask("len(self.data), dict(self.data)")
+    with pytest.raises(ConflictError), db.transaction():  # noqa: PT012
+        concoord.edit(box, changes, delete=["data.4"])
+        concoord.edit(box, {"alias": None}, expect={"data.3": "c"})
+    box.run("self.other = Forgetful()")
+    with pytest.raises(TypeError, match="would be lost"):
+        concoord.edit(box, changes, delete=["data.4", "other.seen.0"])
+    assert box.ask("len(self.data), dict(self.data)") == before
+    concoord.edit(box, changes, delete=["data.4"], expect={"data.1.text": "pin 1234"})
+    expected = {1: {"text": "[removed]"}, 2: (7, 2), 3: "C"}
+    assert box.ask("len(self.data), dict(self.data)") == (3, expected)
+
+
+def test_refusal_of_an_index_restores_the_items(db: LocalObjects) -> None:
+    invoice = db.get(Invoice, 1)
+    with pytest.raises(DuplicateError):
+        concoord.edit(invoice, {"number": 2}, delete=["lines.tea"])
+    assert invoice.all_lines() == (1, {"tea": {"count": 1}})
+
+
+@pytest.mark.parametrize("container", ["dict", "concoord.SortedDict"])
+@pytest.mark.parametrize(
+    ("key", "name"),
+    [
+        ("'ann@example.org'", "'ann@example.org'"),
+        ("''", '""'),
+        ("datetime.date(2030, 6, 1)", "2030-06-01"),
+        ("(1, 'a')", "(1, 'a')"),
+        ("Status.PAID", "'Status.PAID'"),
+    ],
+)
+def test_path_names_any_key(db: LocalObjects, container: str, key: str, name: str) -> None:
+    box = box_with(db, f"{container}({{{key}: [1, 2]}})")
+    concoord.edit(box, {f"data.{name}.1": 5})
+    assert box.ask("dict(self.data)") == box.ask(f"{{{key}: [1, 5]}}")
+    concoord.edit(box, delete=[f"data.{name}"])
+    assert box.ask("len(self.data)") == 0
+
+
+def test_indexes_of_deleted_items_mean_the_list_before_the_edit(db: LocalObjects) -> None:
+    box = box_with(db, "[[n, -n] for n in range(12)]")
+    concoord.edit(box, {"data.11.0": 99}, delete=[f"data.{it}" for it in (2, 10, "3.0", *range(4, 9))])
+    assert box.alias == [[0, 0], [1, -1], [-3], [9, -9], [99, -11]]
+    with pytest.raises(TypeError, match="no item of a list"):
+        concoord.edit(box, delete=["data"])
+    with pytest.raises(TypeError, match="delete must be a list"):
+        concoord.edit(box, delete="data.0")
+
+
+def test_index_follows_a_shared_value_and_a_deleted_item() -> None:
+    db = LocalObjects(Tagged)
+    tagged = db.get(Tagged, "a", tags=["tea", "gin"])
+    concoord.edit(tagged, {"data.tags.0": "rum"}, delete=["tags.1"])
+    assert [row.key for row in db.find(Tagged.by_tag)] == [("rum",)]
+
+
+@pytest.mark.parametrize(
+    ("statement", "words"),
+    [
+        ("self.next = iter(self.data)", "an instance of list_iterator shares"),
+        ("concoord.call_later(60, self.ask, self.data)", "a timer or a waiting call shares"),
+    ],
+)
+def test_reference_that_would_keep_the_old_value_is_refused(
+    db: LocalObjects, statement: str, words: str
+) -> None:
+    box = box_with(db, "[1]")
+    box.run(statement)
+    with pytest.raises(TypeError, match=f"{words}.*replace the whole attribute 'data'"):
+        concoord.edit(box, {"data.0": 2})
+    assert box.alias == [1]
+
+
+def test_unshared_value_is_edited_without_a_copy(db: LocalObjects) -> None:
+    box = box_with(db, "None")
+    box.run("self.data = {'a': {'b': 1, 'c': 1}}")
+    before = box.ask("id(self.data), id(self.data['a'])")
+    concoord.edit(box, {"data.a.b": 2, "data.a.c": 2})
+    assert box.ask("id(self.data), id(self.data['a'])") == before
+    assert sharing.may_be_shared(Box([]), [routes.Step("data", is_attribute=True)])
 
 
 def test_transaction_has_edits_and_methods(db: LocalObjects) -> None:
@@ -372,6 +594,7 @@ def test_random_transactions_agree_with_model(db: LocalObjects, seed: int) -> No
 
 UTC = datetime.UTC
 NOON = datetime.datetime(2030, 6, 1, 12, tzinfo=UTC)
+BERLIN = zoneinfo.ZoneInfo("Europe/Berlin")
 
 
 @pytest.mark.parametrize(
@@ -389,10 +612,49 @@ NOON = datetime.datetime(2030, 6, 1, 12, tzinfo=UTC)
         (NOON.date(), "2030-06-01", NOON.date()),
         (NOON, "2030-06-01T12:00:00Z", NOON),
         (datetime.timedelta(), "1h30m", datetime.timedelta(minutes=90)),
+        ("a", "None", "None"),
+        ("a", "\"'x'\"", "'x'"),
+        (1, "None", None),
+        ({"a"}, '["gift"]', {"gift"}),
+        (["a"], "['gift', 'tea']", ["gift", "tea"]),
+        (frozenset(), "frozenset({'a'})", frozenset("a")),
+        ({"a": True}, '{"a": false, "b": null}', {"a": False, "b": None}),
+        (decimal.Decimal(1), "Decimal('1.10')", decimal.Decimal("1.10")),
+        (None, "Decimal(1.10)", decimal.Decimal("1.10")),
+        (None, "<Status.PAID: 'paid'>", Status.PAID),
+        (None, "[1, 'a', 2030-06-01]", [1, "a", NOON.date()]),
+        (None, "datetime.date(2030, 6, 1)", NOON.date()),
+        (None, "timedelta(days=1, seconds=2, microseconds=0)", datetime.timedelta(1, 2)),
+        (None, "datetime('2030-06-01T14:00:00+02:00[Europe/Berlin]')", NOON.astimezone(BERLIN)),
+        (NOON, "2030-06-01 12:00 UTC", NOON),
+        (b"", "bytes(00ff)", b"\0\xff"),
+        (collections.deque([0], 2), "deque([1, 2])", collections.deque([1, 2], 2)),
     ],
 )
 def test_text_gets_type_of_present_value(present: Any, text: str, expected: Any) -> None:
-    assert repr(typed_texts.convert(text, present)) == repr(expected)
+    assert repr(typed_texts.convert(text, present, globals())) == repr(expected)
+
+
+SHOWN = [
+    *("it's \"so\"\n\x00\u00e9\U0001f600", b"a'\xff", bytearray(b"a"), -7, 2**305, -1e20, 1 + 2j),
+    *(False, decimal.Decimal("1.10"), uuid.UUID(int=1), Status.PAID, Access.READ | Access.WRITE),
+    *(NOON, NOON.astimezone(BERLIN), NOON.date(), NOON.time(), NOON.timetz(), range(1, 9, 2)),
+    *(datetime.timedelta(-1, 5, 7), datetime.timedelta(hours=11), pathlib.PosixPath("/a b")),
+    *([], {}, set(), (1,), {(1, 2)}, frozenset({1}), collections.deque([[1]]), Pair("EUR", 1)),
+    *(collections.OrderedDict(a=1), collections.defaultdict(list, a=[1]), collections.Counter("a")),
+    *(Price(1), Slotted(1), FrozenModel(), types.SimpleNamespace(a=NOON.date())),
+    [decimal.Decimal("1.10"), 2.5, "a", None],
+    {NOON.date(): decimal.Decimal(2), 7: Status.OPEN},
+]
+
+
+@pytest.mark.parametrize("value", SHOWN, ids=lambda it: type(it).__name__)
+def test_what_the_state_shows_can_be_typed_back(value: Any) -> None:
+    for each in value, [value], {"key": value}:
+        text = show(each, {}, [], 0)["text"]
+        if "…" not in text:
+            assert repr(typed_texts.convert(text, each)) == repr(each), text
+    assert repr(typed_texts.convert(stable_text(value), value)) == repr(value)
 
 
 @pytest.mark.parametrize(
@@ -407,14 +669,45 @@ def test_text_gets_type_of_present_value(present: Any, text: str, expected: Any)
         (NOON, "2030-06-01T12:00:00"),
         (NOON.replace(tzinfo=None), "2030-06-01T12:00:00Z"),
         (None, "a"),
-        ([], "[]"),
         (b"", "00"),
+        (None, "007"),
+        (None, "12:00:00"),
+        (None, "__import__('os')"),
+        (None, "Price(cents=1, currency='EUR')"),
+        (None, "[" * 5000),
+        (["a"], "gift"),
+        (["a"], "['gift' 'tea']"),
+        (["a"], "[gift]"),
+        (["a"], "[1]"),
+        (["a"], "{'a', 'b'}"),
+        ({"a"}, "[[1]]"),
+        ({}, "{[]: 1}"),
+        ([1], "[1, …]"),
+        ("a", stable_text("a" * 200)),
+        (Price(1), "Price(cents=1)"),
     ],
     ids=lambda it: repr(it)[:30],
 )
 def test_text_that_would_need_a_guess_is_refused(present: Any, text: str) -> None:
     with pytest.raises(MismatchError):
         typed_texts.convert(text, present)
+
+
+@pytest.mark.parametrize(
+    ("present", "advice"),
+    [
+        (1, "expected an integer such as 42"),
+        ({"a"}, "expected a set such as {'a', 'b'}"),
+        (Price(1), "expected Price(cents=..., currency=...)"),
+    ],
+)
+def test_refusal_of_a_text_has_advice_for_its_type(present: Any, advice: str) -> None:
+    for text in "abc", "1.5", "(":
+        with pytest.raises(MismatchError) as raised:
+            typed_texts.convert(text, present)
+        assert raised.value.flaws == [((), advice)]
+    changed = [typed_texts.convert(it, present, change_type=True) for it in ("abc", "1.5")]
+    assert changed == ["abc", 1.5]
 
 
 def test_shown_set_does_not_depend_on_its_order() -> None:
@@ -439,7 +732,7 @@ def test_advice_names_path_and_drops_no_container(
     assert text.endswith(f""" shop.Box 'it'"'"'s' {assignment}`""")
 
 
-@pytest.mark.parametrize("version", [4, 5])
+@pytest.mark.parametrize("version", [4, 5, 6])
 def test_worker_edits_evicted_object_from_version_5_on(version: int) -> None:
     def call(name: str, method: str, *args: Any, **kwargs: Any) -> Any:
         return worker.apply((method, args, kwargs, CallInfo(name=name)))[0]
@@ -461,3 +754,20 @@ def test_worker_edits_evicted_object_from_version_5_on(version: int) -> None:
         assert isinstance(taken, Raised)
         worker.checkpoint()
         assert [call(name, "secret") for name in "01234"] == [*"01234"]
+
+
+def test_edit_of_version_5_keeps_its_results() -> None:
+    def call(method: str, *args: Any, **kwargs: Any) -> Any:
+        return worker.apply((method, args, kwargs, CallInfo(name="a")))[0]
+
+    with WorkerProcess("tangled.Trip", version=5) as worker:
+        call(CREATE, shares_limits=True)
+        changes = {"level": "gold", "best.row": 9, "span.days": 3, "meter.scratch": "lost"}
+        assert call(EDIT, changes=changes, texts={"pair": "x"}).error.args[0].startswith(
+            "'pair': the present value is of type tuple, so a text can't be converted. For an enum"
+        )
+        assert call(EDIT, changes=changes, texts={"weight": "2"}) is None
+        places = ["level"], ["best", "row"], ["seats", 0, "row"], ["span", "days"], ["weight"]
+        assert [call("value_at", it) for it in places] == ["gold", 9, 1, 3, 2.0]
+        assert isinstance(call(EDIT, changes={"messages.0": "a"}).error, LookupError)
+        assert isinstance(call(EDIT, delete=["seats.0"]).error, TypeError)

@@ -2,13 +2,14 @@
 
 import asyncio
 import contextlib
+import datetime
 import inspect
 import itertools
 import json
 import uuid
 
 import pytest
-from receipts import Amount, Auditor, Buyer, Masked, Receipt, Slotted
+from receipts import Amount, Auditor, Buyer, Loan, Masked, Receipt, Slotted
 from support import frames
 from support.cluster import Cluster
 from support.dev import Api
@@ -17,10 +18,13 @@ from support.frames import CallInfo, WorkerProcess
 import concoord
 from concoord import FieldsRow, Row, aio, any_of
 from concoord._base.interface import FIND
+from concoord._host.runtime import field_paths
+from concoord._values import iterators
 from concoord.exception import (
     AccessDeniedError,
     ObjectCrashedError,
     RefusedError,
+    ResultTooLargeError,
     TooLargeError,
 )
 from concoord.proxy import Lock
@@ -37,7 +41,10 @@ def fill(db):
         db.get(Buyer, buyer).touch()
         db.get(Receipt, name, buyer=buyer, cents=cents, tags=tags)
     db.get(Receipt, "r2").keep_ordered()
+    db.get(Receipt, "r2").keep_card()
     db.get(Slotted, "s").touch()
+    db.get(Loan, "a", days=1)
+    db.get(Loan, "b", days=2).move()
     return db
 
 
@@ -76,6 +83,7 @@ def test_rows_have_the_paths_that_their_object_has(db):
     paths = ["buyer", "data.cents", "data.notes.gift", "card.number", "data.no", "no", "CURRENCY"]
     (row,) = db.find(Receipt.by_buyer, "bob", fields=paths, call="cents")
     expected = {"buyer": "bob", "data.cents": 200, "data.notes.gift": True, "card.number": "4111"}
+    expected["CURRENCY"] = "EUR"
     assert row == FieldsRow("r2", ("bob", 200), 200, row.cursor, expected)
     assert (type(row), type(row.fields)) == (FieldsRow, dict)
     assert [it.fields for it in db.find(Receipt, fields=["ordered", "no"])] == [
@@ -83,11 +91,11 @@ def test_rows_have_the_paths_that_their_object_has(db):
         {},
         {"ordered": {"key": 1}},
     ]
-    assert [it.fields for it in db.find(Receipt, "r1", fields=["lines.1"])] == [{}]
+    assert [it.fields for it in db.find(Receipt, "r1", fields=["tags.0", "tags.1"])] == [{"tags.0": "tea"}]
     assert [type(it) for it in db.find(Receipt, "r1", fields=False)] == [Row]
 
 
-def test_all_fields_are_the_public_stored_attributes_that_can_be_sent(db):
+def test_all_fields_are_the_public_attributes_without_a_sorted_dict(db):
     assert [it.fields for it in db.find(Receipt, "r1", fields=True)] == [R1]
     assert concoord.fields(db.get(Receipt, "r1")) == R1
     assert concoord.fields(db.get(Slotted, "s")) == {"left": 1}
@@ -95,6 +103,67 @@ def test_all_fields_are_the_public_stored_attributes_that_can_be_sent(db):
     with db.transaction() as transaction:
         concoord.fields(db.get(Receipt, "r1"))
     assert transaction.results == [R1]
+
+
+def test_fields_have_the_defaults_of_the_class(db):
+    shelves = [{"shelf": "main"}, {"shelf": "cellar"}]
+    assert [it.fields for it in db.find(Loan, stop="c", fields=["shelf"])] == shelves
+    assert [it.fields for it in db.get(Auditor).find("Loan", stop="c", fields=["shelf"])] == shelves
+    expected = {"days": 1, "due": datetime.date(2030, 1, 31), "shelf": "main"}
+    assert concoord.fields(db.get(Loan, "a")) == expected
+    assert [it.fields for it in db.find(Loan, "a", fields=True)] == [expected]
+
+
+@pytest.mark.parametrize(
+    ("method", "args", "error"),
+    [
+        ("keep_card", [], TypeError),
+        ("keep_file_name", [], TypeError),
+        ("keep_text", [iterators.BYTES_MAX + 1], ResultTooLargeError),
+    ],
+)
+def test_value_that_cannot_be_sent_raises_and_is_named(db, method, args, error):
+    loan = db.get(Loan, "odd")
+    getattr(loan, method)(*args)
+    try:
+        with pytest.raises(error, match=r"Loan\.kept can't be sent"):
+            concoord.fields(loan)
+        for fields in True, ["days", "kept"]:
+            with pytest.raises(error, match=r"in the object 'odd', Loan\.kept can't be sent"):
+                list(db.find(Loan, fields=fields))
+    finally:
+        concoord.remove(loan)
+
+
+def test_path_that_no_object_can_have_is_an_error(db):
+    for find in db.find, lambda _, **options: db.get(Auditor).find("Loan", **options):
+        with pytest.raises(LookupError, match="no object of Loan has the attribute 'dasy'"):
+            list(find(Loan, fields=["days", "dasy.cents"]))
+    assert [it.fields for it in db.find(Loan, fields=["flagged", "stamped", "kept.a"])] == [{}, {}]
+    for path in "notes.1", "due.year":
+        with pytest.raises(TypeError, match=f"fields can't read '{path}'"):
+            list(db.find(Loan, fields=[path]))
+
+
+def test_attribute_of_earlier_code_is_no_error(monkeypatch):
+    db = LocalObjects(Auditor)
+    db.get(Loan, "new", days=1)
+    with monkeypatch.context() as patch:
+        patch.setattr(Loan, "__init__", lambda self, days: setattr(self, "former", days))
+        db.get(Loan, "old", days=2)
+    assert [it.fields for it in db.find(Loan, "new", fields=["former"])] == [{}]
+    monkeypatch.setattr(field_paths, "SCANNED_MAX", 1)
+    with pytest.warns(Warning, match="'former', which the code of Loan never sets"):
+        assert [it.fields for it in db.find(Loan, "new", fields=["former"])] == [{}]
+
+
+def test_methods_of_version_5_get_their_old_fields():
+    with WorkerProcess("receipts.Auditor", version=5) as worker:
+        worker.ask(frames.restore({}))
+        worker.call("lend_card", "a")
+        for fields in True, ["days", "due", "shelf", "dasy", "notes.1"]:
+            (row,) = worker.call("find", "Loan", fields=fields)
+            assert list(row.fields) == ["days", "due"]
 
 
 def test_methods_search_classes_and_get_copies(db):
@@ -306,7 +375,7 @@ def test_command_searches_classes_and_shows_fields(cluster):
         ["r2", '"bob"', "200", "1"],
     ]
     assert find("receipts.Receipt", "--prefix=r", "--count") == [["2"]]
-    assert find("Receipt", "--all-fields")[0] == ["NAME", "buyer", "data", "tags", "ordered"]
+    assert find("Receipt", "r1", "--all-fields")[0] == ["NAME", "buyer", "data", "tags"]
     assert find("Receipt.by_tag", "gin", "--fields=buyer") == [
         ["NAME", "KEY", "buyer"],
         ["r2", '"gin"', '"bob"'],
@@ -382,11 +451,11 @@ def test_fields_need_the_rights_of_their_attributes_for_each_object(session_with
         "data": lambda: find(["data.cents"]),
         "all": lambda: find(True),
         "one": lambda: concoord.fields(db.get(Receipt, "r1")),
-        "card": lambda: find(["card.number"]),
+        "card": lambda: list(db.find(Receipt, fields=["card.number"])),
     }
     allowed = [name for name, read in reads.items() if is_allowed(read)]
     assert allowed == expected.split()
-    assert is_allowed(in_transaction) == ("one" in allowed)
+    assert is_allowed(in_transaction) == ("one" in allowed and "admin" not in rights)
     assert is_allowed(lambda: db.count(Receipt)) == ("names" in allowed)
     assert is_allowed(lambda: find(["buyer", "data"])) == ({"buyer", "data"} <= set(allowed))
 
@@ -421,6 +490,21 @@ def test_path_gives_a_token_no_more_than_the_value_of_its_attribute(cluster, ses
     for private in ["_secret"], ["pin"]:
         with pytest.raises((TypeError, ValueError), match=r"is private|is not stored"):
             receipt._call(FIND, index_name="", fields=private)
+
+
+def test_default_needs_the_rights_for_a_constant_of_the_class(session_with):
+    for rights in "admin *", "admin *, attributes Receipt/*":
+        db = session_with(rights)
+        assert not is_allowed(lambda db=db: db.get(Loan, "a").shelf)
+        assert not is_allowed(lambda db=db: concoord.fields(db.get(Loan, "a")))
+        for fields in True, ["shelf"], ["RATE"]:
+            with pytest.raises(AccessDeniedError, match="needs a token with --attributes"):
+                list(db.find(Loan, fields=fields))
+        assert concoord.fields(db.get(Loan, "b"))["shelf"] == "cellar"
+    for rights in "admin *, attributes Loan/*", "read *, attributes *":
+        db = session_with(rights)
+        assert concoord.fields(db.get(Loan, "a"))["shelf"] == "main"
+        assert next(db.find(Loan, fields=["shelf"])).fields == {"shelf": "main"}
 
 
 def test_denial_names_the_missing_right(session_with):
