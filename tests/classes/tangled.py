@@ -90,7 +90,7 @@ class Trip:
         return functools.reduce(_part, keys, self)
 
     def places(self):
-        """Return the keys that lead to each value, the name of its type, and whether it is an item."""
+        """Return for each value its keys, the name of its type, and whether it is an item."""
         found = []
         pending = [((), self)]
         for keys, holder in pending:
@@ -121,7 +121,9 @@ def _keys(holder):
 
 
 def _part(holder, key):
-    return holder[key] if isinstance(holder, _MAPPINGS) or type(key) is int else getattr(holder, key)
+    return (
+        holder[key] if isinstance(holder, _MAPPINGS) or type(key) is int else getattr(holder, key)
+    )
 
 
 def _assign(trip, keys, value):
@@ -147,6 +149,8 @@ def _described(value, seen):
                 return number
         seen.append(value)
     if not keys:
-        return repr(sorted(map(repr, value)) if isinstance(value, set) else value), type(value).__name__
+        return repr(sorted(map(repr, value)) if isinstance(value, set) else value), type(
+            value
+        ).__name__
     parts = [(key, _described(_part(value, key), seen)) for key in keys]
     return type(value).__name__, getattr(value, "maxlen", None), parts

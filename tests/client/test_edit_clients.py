@@ -182,7 +182,9 @@ def test_history_names_edited_paths_and_has_keys_only_if_recorded(cluster, db, n
     shown = history_lines(cluster, "Settings", name)
     for words in "edited owner, edited limits.*.*  ", "edit(...)", "↳ deleted limits.*  ":
         assert words in shown
-    assert not any(it in repr(list(concoord.history(settings))) for it in ("daily", "weekly", "bob"))
+    assert not any(
+        it in repr(list(concoord.history(settings))) for it in ("daily", "weekly", "bob")
+    )
 
     invoice = db.get(Invoice, name)
     concoord.edit(invoice, {"price.cents": 164}, delete=["lines.tea"])
@@ -252,7 +254,9 @@ def test_command_converts_texts_and_shows_old_and_new_values(cluster, db, name):
 def test_command_deletes_items_and_changes_types(cluster, db, name):
     done = command(cluster, "Invoice", name, "--delete", "lines.tea")
     assert done.stdout.splitlines()[1].split() == ["lines.tea", "{'count':", "1}", "(deleted)"]
-    assert command(cluster, "Invoice", name, "note:=5", "weight=a", "--change-types").returncode == 0
+    assert (
+        command(cluster, "Invoice", name, "note:=5", "weight=a", "--change-types").returncode == 0
+    )
     invoice = db.get(Invoice, name)
     assert (invoice.note, invoice.weight, invoice.all_lines()) == (5, "a", (0, {}))
 

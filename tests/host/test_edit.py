@@ -269,7 +269,9 @@ def test_frozen_value_is_replaced_by_changed_copy(db: LocalObjects, source: str)
     "source",
     ["Model()", "Validated(1)", "Guarded(1)", "Opaque(1)", "types.SimpleNamespace(cents=1)"],
 )
-def test_shared_value_changes_for_all_references_without_its_setter(db: LocalObjects, source: str) -> None:
+def test_shared_value_changes_for_all_references_without_its_setter(
+    db: LocalObjects, source: str
+) -> None:
     box = box_with(db, source)
     box.run("self.further = {'pair': ([self.data], 1)}")
     concoord.edit(box, {"data.cents": 5})
@@ -346,7 +348,9 @@ def test_value_gets_the_present_type(db: LocalObjects, path: str, given: Any, st
 
 
 def test_parts_of_a_container_keep_their_types(db: LocalObjects) -> None:
-    box = box_with(db, "{7: [decimal.Decimal(1)], 8: [{'v': 1}, {'v': '5'}], 9: (1.5, Status.OPEN)}")
+    box = box_with(
+        db, "{7: [decimal.Decimal(1)], 8: [{'v': 1}, {'v': '5'}], 9: (1.5, Status.OPEN)}"
+    )
     concoord.edit(box, {"data": {"7": [2.5, "3"], 8: [{"v": "6"}], 9: [1, "paid"], 10: "007"}})
     expected = {
         7: [decimal.Decimal("2.5"), decimal.Decimal(3)],
@@ -445,7 +449,9 @@ def test_path_names_any_key(db: LocalObjects, container: str, key: str, name: st
 
 def test_indexes_of_deleted_items_mean_the_list_before_the_edit(db: LocalObjects) -> None:
     box = box_with(db, "[[n, -n] for n in range(12)]")
-    concoord.edit(box, {"data.11.0": 99}, delete=[f"data.{it}" for it in (2, 10, "3.0", *range(4, 9))])
+    concoord.edit(
+        box, {"data.11.0": 99}, delete=[f"data.{it}" for it in (2, 10, "3.0", *range(4, 9))]
+    )
     assert box.alias == [[0, 0], [1, -1], [-3], [9, -9], [99, -11]]
     with pytest.raises(TypeError, match="no item of a list"):
         concoord.edit(box, delete=["data"])
@@ -636,7 +642,7 @@ def test_text_gets_type_of_present_value(present: Any, text: str, expected: Any)
 
 
 SHOWN = [
-    *("it's \"so\"\n\x00\u00e9\U0001f600", b"a'\xff", bytearray(b"a"), -7, 2**305, -1e20, 1 + 2j),
+    *('it\'s "so"\n\x00\u00e9\U0001f600', b"a'\xff", bytearray(b"a"), -7, 2**305, -1e20, 1 + 2j),
     *(False, decimal.Decimal("1.10"), uuid.UUID(int=1), Status.PAID, Access.READ | Access.WRITE),
     *(NOON, NOON.astimezone(BERLIN), NOON.date(), NOON.time(), NOON.timetz(), range(1, 9, 2)),
     *(datetime.timedelta(-1, 5, 7), datetime.timedelta(hours=11), pathlib.PosixPath("/a b")),
@@ -763,8 +769,12 @@ def test_edit_of_version_5_keeps_its_results() -> None:
     with WorkerProcess("tangled.Trip", version=5) as worker:
         call(CREATE, shares_limits=True)
         changes = {"level": "gold", "best.row": 9, "span.days": 3, "meter.scratch": "lost"}
-        assert call(EDIT, changes=changes, texts={"pair": "x"}).error.args[0].startswith(
-            "'pair': the present value is of type tuple, so a text can't be converted. For an enum"
+        assert (
+            call(EDIT, changes=changes, texts={"pair": "x"})
+            .error.args[0]
+            .startswith(
+                "'pair': the present value is of type tuple, so a text can't be converted. For an enum"
+            )
         )
         assert call(EDIT, changes=changes, texts={"weight": "2"}) is None
         places = ["level"], ["best", "row"], ["seats", 0, "row"], ["span", "days"], ["weight"]

@@ -91,7 +91,9 @@ def test_rows_have_the_paths_that_their_object_has(db):
         {},
         {"ordered": {"key": 1}},
     ]
-    assert [it.fields for it in db.find(Receipt, "r1", fields=["tags.0", "tags.1"])] == [{"tags.0": "tea"}]
+    assert [it.fields for it in db.find(Receipt, "r1", fields=["tags.0", "tags.1"])] == [
+        {"tags.0": "tea"}
+    ]
     assert [type(it) for it in db.find(Receipt, "r1", fields=False)] == [Row]
 
 

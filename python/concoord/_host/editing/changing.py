@@ -74,7 +74,9 @@ class Changes:
             is_stored_apart = mapping_at is not None and at >= mapping_at
             undos = self._undos_of_items if is_stored_apart else self._undos
             if caches := parts.take_caches(holder):
-                undos.append(_Undo(route[:at], functools.partial(parts.put_caches_back, caches=caches)))
+                undos.append(
+                    _Undo(route[:at], functools.partial(parts.put_caches_back, caches=caches))
+                )
         undos.append(_Undo(route, change(holders[-1])))
         if mapping_at is not None and mapping_at < len(route):
             # Store the item now, so that a failure can still undo the edit.

@@ -72,7 +72,9 @@ class Model:
 
     @functools.cached_property
     def _named(self) -> dict[object, list[Any]]:
-        named = (it if issubclass(type(it), dict) else parts.attributes_of(it) for it in self._values)
+        named = (
+            it if issubclass(type(it), dict) else parts.attributes_of(it) for it in self._values
+        )
         return _grouped(pair for it in named for pair in dict.items(it))
 
     def _containers(self, bases: tuple[type, ...]) -> list[Any]:
@@ -115,7 +117,7 @@ def converted(value: Any, cls: Any, model: Model) -> Any:
         if given is dict and value.keys() == (names := parts.attributes_of(example).keys()):
             return _instance({name: value[name] for name in names}, example, model)
     raise MismatchError(
-        f"the present type is {cls.__name__}, to which this {given.__name__} has no exact conversion"
+        f"the present type is {cls.__name__}, and this {given.__name__} has no exact conversion"
     )
 
 

@@ -169,7 +169,9 @@ def _assignment(
     old = routes.value_at(instance, route)
     if stays_in_object(type(old)):
         advice = ": edit or delete its items" if type(old) is SortedDict else ""
-        raise TypeError(f"{path.text!r} is a {type(old).__name__}, which an edit can't replace{advice}")
+        raise TypeError(
+            f"{path.text!r} is a {type(old).__name__}, which an edit can't replace{advice}"
+        )
     new = given.value
     try:
         if given.is_text:
@@ -257,10 +259,15 @@ def _noted(instance: Any, change: _Change, *, is_recorded: bool) -> dict[str, An
     """Describe a change for the history. Keys are data, so only a recorded class shows them."""
     deleted = {"deleted": True} if change.new is MISSING else {}
     if not is_recorded:
-        names = (it.key if it.is_attribute and it.key.isidentifier() else "*" for it in change.route)
+        names = (
+            it.key if it.is_attribute and it.key.isidentifier() else "*" for it in change.route
+        )
         return {"path": ".".join(names), **deleted}
     values = {"old": change.old} if deleted else {"old": change.old, "new": change.new}
-    involved = [*routes.values_on(instance, change.route), *sharing.reachable([*values.values()], instance)]
+    involved = [
+        *routes.values_on(instance, change.route),
+        *sharing.reachable([*values.values()], instance),
+    ]
     has_secret = any(map(is_secret, set(map(type, involved))))
     texts = {name: _MASK if has_secret else stable_text(it) for name, it in values.items()}
     return {"path": change.path.text, **deleted, **texts}

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import itertools
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._base.argument_types import check_type
 from concoord._host.editing import routes
-from concoord._host.editing.routes import EditPath
+
+if TYPE_CHECKING:
+    from concoord._host.editing.routes import EditPath
 
 PATHS_MAX = 256
 """The limit for the paths of each argument. It keeps the result below the limit of a reply."""
@@ -59,7 +61,7 @@ def _paths(kwargs: dict[str, Any], argument: str, cls: type) -> Any:
 
 
 def _given(kwargs: dict[str, Any], of_values: str, of_texts: str) -> list[Given]:
-    """Return the items of the argument with values, and then the items of the argument with texts."""
+    """Return the given values, followed by the given texts."""
     found: list[Given] = []
     for argument in of_values, of_texts:
         items = _paths(kwargs, argument, dict)

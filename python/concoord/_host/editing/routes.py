@@ -1,4 +1,4 @@
-"""Parses the path of an edit, and finds its *route*: the attributes, keys and indexes that it names.
+"""Parses the path of an edit, and finds its *route*: the attributes and items that it names.
 
 Unlike a path of `fields`, the path of an edit also enters sequences and a `SortedDict`, and has
 quotes around a key that needs them, as in `users.'ann@example.org'.name`. The *holders* of a route
@@ -120,7 +120,9 @@ def _parsed(text: str) -> EditPath:
     names = []
     for found in _NAME.finditer(text):
         is_quoted = found["quoted"] is not None
-        names.append(Name(paths.Step(notation.unquoted(found[0]) if is_quoted else found[0]), is_quoted))
+        names.append(
+            Name(paths.Step(notation.unquoted(found[0]) if is_quoted else found[0]), is_quoted)
+        )
     return EditPath(text, tuple(names))
 
 

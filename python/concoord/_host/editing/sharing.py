@@ -1,4 +1,4 @@
-"""Finds the values that refer to a part of an object, and gives the object its own copy of that part.
+"""Finds the references to a part of an object, and gives the object its own copy of that part.
 
 After `self.limits = DEFAULT_LIMITS`, an object shares a value with the code and with other objects,
 which an edit must not change. But all references inside of the object must see the change. So the

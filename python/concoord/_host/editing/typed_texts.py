@@ -26,7 +26,14 @@ from concoord._host.state.state_tree import TEXT_CHARS, stable_text
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-_CONSTANTS = {"None": None, "null": None, "True": True, "true": True, "False": False, "false": False}
+_CONSTANTS = {
+    "None": None,
+    "null": None,
+    "True": True,
+    "true": True,
+    "False": False,
+    "false": False,
+}
 
 _SELF_EVIDENT: dict[type, str] = {
     int: r"-?(0|[1-9][0-9]*|0x[0-9a-f]+)",
@@ -158,7 +165,9 @@ class _Reader:
         named = self._names.get(text.partition(".")[0]) if "." in text else None
         if isinstance(named, enum.EnumType):
             evident.append(named)
-        present = sorted(filter(single_texts.has_text, model.examples), key=lambda it: it not in evident)
+        present = sorted(
+            filter(single_texts.has_text, model.examples), key=lambda it: it not in evident
+        )
         refusal = MismatchError("a text needs quotes")
         for classes in present, evident:
             found = []

@@ -56,7 +56,7 @@ def part_of(holder: Any, step: Step, path: Path, *, hides_defaults: bool) -> Any
     if is_computed or stored is not MISSING or issubclass(cls, (SortedDict, Reference)):
         raise TypeError(
             f"fields can't read {path.text!r}, because {step.name!r} is no stored part of a "
-            f"{cls.__name__} in this object: shorten the path, or name a read-only method with call="
+            f"{cls.__name__} in this object: shorten the path, or use a read-only method"
         )
     return MISSING
 

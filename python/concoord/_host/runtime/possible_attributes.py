@@ -84,7 +84,7 @@ def _names_in(code: CodeType) -> Iterator[str]:
 
 
 def _globals_of(function: FunctionType, names: set[str]) -> list[Any]:
-    """Return the values that these names have in a function's module, and in modules that it uses."""
+    """Return the values of these names in a function's module, and in the modules that it uses."""
     # A function may also import a module itself.
     found: list[Any] = [sys.modules.get(it) for it in names]
     found += map(function.__globals__.get, names)

@@ -184,7 +184,9 @@ def _at_paths(layout: _Layout, paths: list[Path], search: Search, instance: Any)
         name = path.steps[0].name
         first = stored.get(name, MISSING)
         if first is MISSING and is_complete and name in layout.constants:
-            first = field_paths.default_of(type(instance), name, hides_defaults=search.hides_defaults)
+            first = field_paths.default_of(
+                type(instance), name, hides_defaults=search.hides_defaults
+            )
         if first is MISSING:
             continue
         value = follow(path, instance, first)
