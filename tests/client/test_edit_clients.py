@@ -180,7 +180,7 @@ def test_history_names_edited_paths_and_has_keys_only_if_recorded(cluster, db, n
     with db.transaction():
         concoord.edit(settings, delete=["limits.daily"])
     shown = history_lines(cluster, "Settings", name)
-    for words in "edited owner, edited limits.*.*  ", "edit(...)", "↳ deleted limits.*  ":
+    for words in "edited owner, edited limits.*.*  ", "edit(…)", "↳ deleted limits.*  ":
         assert words in shown
     assert not any(
         it in repr(list(concoord.history(settings))) for it in ("daily", "weekly", "bob")

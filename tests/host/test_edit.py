@@ -470,7 +470,7 @@ def test_index_follows_a_shared_value_and_a_deleted_item() -> None:
     ("statement", "words"),
     [
         ("self.next = iter(self.data)", "an instance of list_iterator shares"),
-        ("concoord.call_later(60, self.ask, self.data)", "a timer or a waiting call shares"),
+        ("concoord.call_later(60, 'ask', self.data)", "a timer or a waiting call shares"),
     ],
 )
 def test_reference_that_would_keep_the_old_value_is_refused(
@@ -772,9 +772,7 @@ def test_edit_of_version_5_keeps_its_results() -> None:
         assert (
             call(EDIT, changes=changes, texts={"pair": "x"})
             .error.args[0]
-            .startswith(
-                "'pair': the present value is of type tuple, so a text can't be converted. For an enum"
-            )
+            .startswith("'pair': the present value is of type tuple, so a text can't be converted.")
         )
         assert call(EDIT, changes=changes, texts={"weight": "2"}) is None
         places = ["level"], ["best", "row"], ["seats", 0, "row"], ["span", "days"], ["weight"]

@@ -66,21 +66,26 @@ class Changes:
         self, instance: Any, route: list[Step], change: Callable[[Any], Callable[[Any], None]]
     ) -> None:
         """Change the value at the end of a route. `change` returns the function that undoes it."""
-        if route:
-            self._unshare(instance, route)
+        if not route:
+            self._empty_caches(instance, route, self._undos)
+            self._undos.append(_Undo(route, change(instance)))
+            return
+        self._unshare(instance, route)
         holders = routes.values_on(instance, route)
         mapping_at = next((at for at, it in enumerate(holders) if type(it) is SortedDict), None)
         for at, holder in enumerate(holders):
             is_stored_apart = mapping_at is not None and at >= mapping_at
             undos = self._undos_of_items if is_stored_apart else self._undos
-            if caches := parts.take_caches(holder):
-                undos.append(
-                    _Undo(route[:at], functools.partial(parts.put_caches_back, caches=caches))
-                )
+            self._empty_caches(holder, route[:at], undos)
         undos.append(_Undo(route, change(holders[-1])))
         if mapping_at is not None and mapping_at < len(route):
             # Store the item now, so that a failure can still undo the edit.
             holders[mapping_at][route[mapping_at].key] = holders[mapping_at + 1]
+
+    @staticmethod
+    def _empty_caches(holder: Any, route: list[Step], undos: list[_Undo]) -> None:
+        if caches := parts.take_caches(holder):
+            undos.append(_Undo(route, functools.partial(parts.put_caches_back, caches=caches)))
 
     def _unshare(self, instance: Any, route: list[Step]) -> None:
         """Make sure that only this object has the value at the end of a route."""

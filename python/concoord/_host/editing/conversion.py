@@ -155,7 +155,7 @@ def _fits_container(value: Any, example: Any) -> bool:
 
 def _with_exact_items(value: Any, example: Any, model: Model) -> Any:
     """Return a container like `example`, with the converted items of `value`."""
-    items = []
+    items: list[Any] = []
     if container_of(type(value)) in MAPPINGS:
         for given_key, item in value.items():
             key = _within(given_key, given_key, model.keys)

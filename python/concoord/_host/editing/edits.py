@@ -18,6 +18,7 @@ from concoord._host.editing.changing import Changes
 from concoord._host.editing.lasting import Trial
 from concoord._host.editing.request import Given, Request
 from concoord._host.json.errors import MismatchError
+from concoord._host.runtime.copies import IMMUTABLE
 from concoord._host.runtime.sorted_dict import SortedDict
 from concoord._host.state.layouts import stays_in_object
 from concoord._host.state.state_tree import stable_text
@@ -26,6 +27,8 @@ from concoord._values.field_types import is_secret
 from concoord.exception import ConflictError, NoSuchObjectError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from concoord._host.code.classes import HostedClass
     from concoord._host.editing.routes import EditPath, Step
     from concoord._host.waits import ObjectWaits
@@ -33,6 +36,8 @@ if TYPE_CHECKING:
 _OWN_MODULES = "concoord.object."
 
 _MASK = "'**********'"
+
+_stays: Callable[[type], bool] = functools.lru_cache(maxsize=1024)(stays_in_object)
 
 
 class EditedObject(TypedDict):
@@ -167,7 +172,7 @@ def _assignment(
     path = given.path
     route = _route(instance, name, path)
     old = routes.value_at(instance, route)
-    if stays_in_object(type(old)):
+    if _stays(type(old)):
         advice = ": edit or delete its items" if type(old) is SortedDict else ""
         raise TypeError(
             f"{path.text!r} is a {type(old).__name__}, which an edit can't replace{advice}"
@@ -179,7 +184,9 @@ def _assignment(
             new = typed_texts.convert(new, old, names, change_type=request.changes_types)
         else:
             new = fit_value(new, type(old), f"the path {path.text!r}") if has_stand_ins else new
-            new = new if request.changes_types else conversion.exact(new, conversion.Model([old]))
+            has_same_type = type(new) is type(old) and type(new) in IMMUTABLE
+            if not (has_same_type or request.changes_types):
+                new = conversion.exact(new, conversion.Model([old]))
     except MismatchError as error:
         keys, reason = error.flaws[0]
         inside = "".join(f"[{stable_text(it)}]" for it in keys)
@@ -208,15 +215,18 @@ def _apply(
     assignments: list[_Change],
     deletions: list[_Change],
 ) -> None:
-    with trial.checking({it.path.text: it.route for it in assignments}, are_deleted=False):
-        for change in assignments:
+    hooked = trial.begin({it.path.text: it.route for it in assignments})
+    for position, change in enumerate(assignments):
+        if position:
             _check_unchanged(instance, change)
-            changes.replace(instance, change.route, change.new)
+        changes.replace(instance, change.route, change.new)
+    trial.check(hooked, are_deleted=False)
     # In this order, no deletion moves an item that a later deletion names.
     for change in sorted(deletions, key=_depth_and_index, reverse=True):
         _check_unchanged(instance, change)
-        with trial.checking({change.path.text: change.route}, are_deleted=True):
-            changes.delete(instance, change.route)
+        hooked = trial.begin({change.path.text: change.route})
+        changes.delete(instance, change.route)
+        trial.check(hooked, are_deleted=True)
 
 
 def _depth_and_index(change: _Change) -> tuple[int, int]:
@@ -239,9 +249,6 @@ def _check_nothing_is_dropped(instance: Any, wanted: list[_Change]) -> None:
                     f"{change.path.text!r} contains a {type(part).__name__}, which would be lost: "
                     "edit the other parts of that value, or use a method"
                 )
-
-
-_stays = functools.lru_cache(maxsize=1024)(stays_in_object)
 
 
 def _shown(change: _Change) -> dict[str, Any]:

@@ -6,7 +6,6 @@ whether that includes an edited value. Routes without such a class need no trial
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import pickle
 from typing import TYPE_CHECKING, Any
@@ -20,12 +19,12 @@ from concoord._host.state import layouts, pickling
 from concoord._host.state.serializer import describe
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable
 
     from concoord._host.editing.routes import Step
     from concoord._host.state.serializer import ObjectSerializer
 
-_has_own_format = functools.lru_cache(maxsize=1024)(layouts.has_own_format)
+_has_own_format: Callable[[type], bool] = functools.lru_cache(maxsize=1024)(layouts.has_own_format)
 
 
 class Trial:
@@ -36,13 +35,17 @@ class Trial:
         self._serializer = serializer
         self._name = name
         self._instance = instance
+        self._could_be_saved: bool | None = None
 
-    @contextlib.contextmanager
-    def checking(self, changed: dict[str, list[Step]], *, are_deleted: bool) -> Iterator[None]:
-        """Raise `TypeError` unless the block's changes of these paths and their routes last."""
+    def begin(self, changed: dict[str, list[Step]]) -> dict[str, list[Step]]:
+        """Take the paths and routes that are about to change, and return what needs `check`."""
         hooked = {path: route for path, route in changed.items() if self._needs_trial(route)}
-        could_be_saved = bool(hooked) and self._can_be_saved()
-        yield
+        if hooked and self._could_be_saved is None:
+            self._could_be_saved = self._can_be_saved()
+        return hooked
+
+    def check(self, hooked: dict[str, list[Step]], *, are_deleted: bool) -> None:
+        """Raise `TypeError` unless the changes at these routes last."""
         loaded: dict[int, Any] = {}
         for path, route in hooked.items():
             start, rest = self._record_of(route[:-1] if are_deleted else route)
@@ -53,7 +56,7 @@ class Trial:
                 raise
             except Exception as error:
                 # An edit must be able to repair one of several values that can't be pickled.
-                if not could_be_saved:
+                if not self._could_be_saved:
                     continue
                 reason = f"the object could not be saved and loaded after the edit of {path!r}"
                 raise TypeError(f"{reason}: {describe(error)}") from None
@@ -67,10 +70,15 @@ class Trial:
                 )
 
     def _needs_trial(self, route: list[Step]) -> bool:
+        if len(route) == 1:
+            return _has_own_format(type(self._instance))
         holders = routes.values_on(self._instance, route[:-1])
         if type(holders[-1]) is SortedDict:
             return False
-        return any(_has_own_format(type(it)) for it in holders[routes.item_start(holders) or 0 :])
+        return any(
+            _has_own_format(parts.stored_type(it))
+            for it in holders[routes.item_start(holders) or 0 :]
+        )
 
     def _record_of(self, route: list[Step]) -> tuple[Any, list[Step]]:
         """Return the object or the item whose record has the end of a route, and the rest of it."""

@@ -8,13 +8,16 @@ from __future__ import annotations
 import collections
 import functools
 import itertools
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from concoord._base.paths import MISSING, PYDANTIC_DICTS, Step, storage_of
 from concoord._host.state.layouts import BASES
 from concoord._host.state.model_state import FIELDS_SET, slots_of
 from concoord._host.state.undo import copy_state
 from concoord._values import frozen, frozen_instances
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 MAPPINGS = collections.OrderedDict, dict
 SEQUENCES = list, collections.deque, tuple
@@ -24,9 +27,12 @@ _ATTRS_HASH = "_attrs_cached_hash"
 """The attribute in which a class of attrs with `cache_hash=True` keeps the hash of an instance."""
 
 
-def container_of(cls: type) -> Any:
-    """Return the built-in container from which a class is derived, or `None`."""
+def _container_of(cls: type) -> Any:
     return next((it for it in (*MAPPINGS, *SEQUENCES, *SETS) if issubclass(cls, it)), None)
+
+
+container_of: Callable[[type], Any] = functools.lru_cache(maxsize=1024)(_container_of)
+"""Returns the built-in container from which a class is derived, or `None`."""
 
 
 def stored_type(value: Any) -> Any:
@@ -42,9 +48,10 @@ def is_immutable(value: Any) -> bool:
 def attribute(holder: Any, name: str) -> Any:
     """Return a stored attribute, or `MISSING`."""
     storage = storage_of(type(holder))
-    if name in storage.slots or name in storage.positions or storage.dict_with(holder, name):
+    if name in storage.slots or name in storage.positions:
         return storage.read(holder, Step(name))
-    return MISSING
+    attributes = storage.dict_with(holder, name)
+    return MISSING if attributes is None else dict.__getitem__(attributes, name)
 
 
 def attributes_of(holder: Any) -> dict[str, Any]:
@@ -110,8 +117,11 @@ def shallow_copy(holder: Any, items: list[Any] | None = None) -> Any:
 
 def take_caches(holder: Any) -> dict[str, Any]:
     """Empty each cached property of a value, and return what they had."""
-    names = _cached_names(type(holder))
-    attributes = _dict_of(holder) if names else {}
+    cls: Any = type(holder)
+    names = _cached_names(cls)
+    if not names:
+        return {}
+    attributes = _dict_of(holder)
     return {name: attributes.pop(name) for name in names if name in attributes}
 
 

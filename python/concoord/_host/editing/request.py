@@ -38,7 +38,7 @@ class Request(NamedTuple):
     @classmethod
     def of(cls, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Request:
         """Raise `TypeError` or `ValueError` unless the arguments describe an edit."""
-        if args or not all(it in _ARGUMENTS for it in kwargs):
+        if args or kwargs.keys() - _ARGUMENTS:
             raise TypeError(f"an edit has only these named arguments: {', '.join(_ARGUMENTS)}")
         assigned = _given(kwargs, "changes", "texts")
         deleted = list(map(routes.parse, _paths(kwargs, "delete", list)))
@@ -49,8 +49,8 @@ class Request(NamedTuple):
         return cls(assigned, deleted, expected, changes_types, kwargs.get("show") is True)
 
 
-def _paths(kwargs: dict[str, Any], argument: str, cls: type) -> Any:
-    paths = kwargs.get(argument)
+def _paths(kwargs: dict[str, Any], argument: str, cls: Any) -> Any:
+    paths: Any = kwargs.get(argument)
     if paths is None:
         return cls()
     if type(paths) is not cls:
@@ -64,6 +64,8 @@ def _given(kwargs: dict[str, Any], of_values: str, of_texts: str) -> list[Given]
     """Return the given values, followed by the given texts."""
     found: list[Given] = []
     for argument in of_values, of_texts:
+        if argument not in kwargs:
+            continue
         items = _paths(kwargs, argument, dict)
         is_text = argument == of_texts
         if is_text and any(type(it) is not str for it in items.values()):

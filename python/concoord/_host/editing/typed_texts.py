@@ -89,7 +89,9 @@ def convert(
     if cls is str:
         return _text(text)
     refusal = MismatchError(_advice(present))
-    if single_texts.has_text(cls):
+    # A path could have any text, so `None` and `PosixPath('a')` must not count as paths.
+    is_notation = isinstance(present, pathlib.PurePath) and re.fullmatch(r"None|\w+Path\(.*", text)
+    if single_texts.has_text(cls) and not is_notation:
         try:
             return single_texts.read(text, cls, present)
         except MismatchError as error:

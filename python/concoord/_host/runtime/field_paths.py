@@ -40,7 +40,7 @@ def default_of(cls: type, name: str, *, hides_defaults: bool) -> Any:
 
 def part_of(holder: Any, step: Step, path: Path, *, hides_defaults: bool) -> Any:
     """Return the part of a value that a step names, or `MISSING` if there is no such part."""
-    cls = type(holder)
+    cls: Any = type(holder)
     storage = storage_of(cls)
     stored = storage.read(holder, step)
     if storage.is_open and stored is not MISSING:
@@ -88,12 +88,14 @@ def _is_stored(objects: ClassObjects, wanted: str, *, is_for_client: bool) -> bo
     for _ in range(pages_max):
         if not unread:
             break
-        found = objects.read(unread, lambda page: [_stores(it, wanted) for it in page])
+        found = objects.read(unread, lambda page: [_only(it, wanted) for it in page])
         if any(found):
             return True
         del unread[: len(found)]
     return None if unread else False
 
 
-def _stores(instance: Any, name: str) -> bool:
-    return storage_of(type(instance)).read(instance, Step(name)) is not MISSING
+def _only(instance: Any, name: str) -> dict[str, Any]:
+    """Return a row with one attribute of an object, or an empty row."""
+    value = storage_of(type(instance)).read(instance, Step(name))
+    return {} if value is MISSING else {name: value}
