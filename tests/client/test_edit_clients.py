@@ -172,6 +172,7 @@ def history_lines(cluster, *words):
     return subprocess.run(whole, capture_output=True, text=True, check=True).stdout
 
 
+@pytest.mark.filterwarnings("ignore:.*gets a stand-in")
 def test_history_names_edited_paths_and_has_keys_only_if_recorded(cluster, db, name):
     settings = db.get(Settings, name, owner="ada")
     concoord.edit(settings, {"owner": "bob", "limits.daily.cents": 77})

@@ -139,8 +139,8 @@ def test_value_that_cannot_be_sent_raises_and_is_named(db, method, args, error):
 
 def test_path_that_no_object_can_have_is_an_error(db):
     for find in db.find, lambda _, **options: db.get(Auditor).find("Loan", **options):
-        with pytest.raises(LookupError, match="no object of Loan has the attribute 'dasy'"):
-            list(find(Loan, fields=["days", "dasy.cents"]))
+        with pytest.raises(LookupError, match="no object of Loan has the attribute 'daze'"):
+            list(find(Loan, fields=["days", "daze.cents"]))
     assert [it.fields for it in db.find(Loan, fields=["flagged", "stamped", "kept.a"])] == [{}, {}]
     for path in "notes.1", "due.year":
         with pytest.raises(TypeError, match=f"fields can't read '{path}'"):
@@ -163,7 +163,7 @@ def test_methods_of_version_5_get_their_old_fields():
     with WorkerProcess("receipts.Auditor", version=5) as worker:
         worker.ask(frames.restore({}))
         worker.call("lend_card", "a")
-        for fields in True, ["days", "due", "shelf", "dasy", "notes.1"]:
+        for fields in True, ["days", "due", "shelf", "daze", "notes.1"]:
             (row,) = worker.call("find", "Loan", fields=fields)
             assert list(row.fields) == ["days", "due"]
 

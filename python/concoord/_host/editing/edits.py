@@ -23,8 +23,9 @@ from concoord._host.runtime.sorted_dict import SortedDict
 from concoord._host.state.layouts import stays_in_object
 from concoord._host.state.state_tree import stable_text
 from concoord._values import instances
-from concoord._values.field_types import is_secret
+from concoord._values.field_types import SECRET_MARK, is_secret
 from concoord.exception import ConflictError, NoSuchObjectError
+from concoord.standin import Record
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -275,6 +276,13 @@ def _noted(instance: Any, change: _Change, *, is_recorded: bool) -> dict[str, An
         *routes.values_on(instance, change.route),
         *sharing.reachable([*values.values()], instance),
     ]
-    has_secret = any(map(is_secret, set(map(type, involved))))
+    has_secret = any(map(_is_secret, involved))
     texts = {name: _MASK if has_secret else stable_text(it) for name, it in values.items()}
     return {"path": change.path.text, **deleted, **texts}
+
+
+def _is_secret(value: Any) -> bool:
+    """Return whether a value has a type such as `SecretStr`, or is a stand-in for such a value."""
+    if type(value) is Record:
+        return SECRET_MARK in vars(value) or value.__concoord_origin__.name.startswith("Secret")
+    return is_secret(type(value))
