@@ -321,6 +321,8 @@ def check_search_of_class(rng, replica, model):
     of = f"lending.{cls.__name__}"
     assert sum(replica.pages(search._replace(counts=True), of)) == len(names), search
     search = search._replace(offset=rng.choice([0, 0, 1, 3]), fields=random_paths(rng))
+    # An author can have no attribute, so each path would be an error.
+    search = search if cls is Book else search._replace(fields=True)
     expected = [
         (name, (name,), fields_of(objects[name] if cls is Book else {}, search.fields))
         for name in sorted(names, reverse=search.reverse)[search.offset :]
