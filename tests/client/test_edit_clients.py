@@ -305,11 +305,10 @@ def test_http_edits_once_for_each_key(db, gateway, name, editor_token):
 
 
 def test_console_edits_only_with_the_right(db, gateway, name, editor_token, old_token):
-    def replace(path, text, written_as="text"):
+    def replace(path, text):
         form.get_by_label("Path").fill(path)
         form.get_by_label("Replace by").fill(text)
-        form.get_by_label("Written as").select_option(written_as)
-        form.get_by_role("button", name="Replace").click()
+        form.get_by_role("button", name="Replace", exact=True).click()
         return form.locator("output")
 
     with browser.console(gateway) as page:
@@ -320,8 +319,7 @@ def test_console_edits_only_with_the_right(db, gateway, name, editor_token, old_
         expect(replace("note", "<b>7</b>")).to_have_text("note: 'new' → '<b>7</b>'")
         expect(browser.panel(page, "State")).to_contain_text("<b>7</b>")
         expect(replace("weight", "heavy")).to_contain_text("expected a number")
-        expect(replace("known", '1}, "x": {', "json")).to_contain_text("This is not JSON")
-        expect(replace("known", str(2**60 + 1), "json")).to_contain_text(f"→ {2**60 + 1} (int)")
+        expect(replace("known", str(2**60 + 1))).to_contain_text(f"→ {2**60 + 1} (int)")
         form.get_by_label("Only if it is now").fill("other")
         expect(replace("note", "lost")).to_contain_text("ConflictError")
         browser.check_phone(page)

@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import contextlib
 import re
+import signal
 import subprocess
 import sys
 from typing import TYPE_CHECKING
 
 import pytest
 from playwright.sync_api import expect
-from support.browser import check_phone, console, object_address, panel, rows
+from support.browser import check_phone, console, gateway, object_address, panel, rows
 from support.dev import Dev
+from support.stopwatch import takes_less_than
+from support.waiting import until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
     from playwright.sync_api import Locator, Page
+    from support.cluster import Cluster
 
 # A program that waits for a lock, and counts while it holds it.
 PROGRAM = """
@@ -46,9 +50,9 @@ def page(dev: Dev) -> Iterator[Page]:
 
 
 @contextlib.contextmanager
-def program(dev: Dev, name: str) -> Iterator[None]:
-    (dev.folder / name).write_text(PROGRAM)
-    with subprocess.Popen([sys.executable, name, dev.bootstrap], cwd=dev.folder) as process:
+def program(file: Path, bootstrap: str) -> Iterator[None]:
+    file.write_text(PROGRAM)
+    with subprocess.Popen([sys.executable, file.name, bootstrap], cwd=file.parent) as process:
         try:
             yield
         finally:
@@ -89,24 +93,70 @@ def test_count_continues_after_the_leader_is_killed_in_the_console(dev: Dev, pag
     expect(card(page, leader)).to_contain_text("Up to date")
 
 
-def test_console_shows_holder_waiter_load_and_lag(dev: Dev, page: Page) -> None:
-    page.goto(f"/#token={dev.token}")
-    lock = rows(panel(page, "Held objects"))
-    with contextlib.ExitStack() as programs:
-        programs.enter_context(program(dev, "release.py"))
+def test_console_shows_holder_waiter_load_and_lag(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.start("concoord.object.counter.Counter", 3)
+    with (
+        gateway(cluster.bootstrap) as api,
+        console(api.url) as page,
+        contextlib.ExitStack() as programs,
+    ):
+        page.goto(f"/#token={api.token}")
+        lock = rows(panel(page, "Held objects"))
+        programs.enter_context(program(tmp_path / "release.py", cluster.bootstrap))
         expect(lock).to_contain_text(re.compile(r"Lock deploy\s*held by release.py on "))
-        programs.enter_context(program(dev, "hotfix.py"))
+        programs.enter_context(program(tmp_path / "hotfix.py", cluster.bootstrap))
         expect(lock).to_contain_text("waiting: hotfix.py")
         expect(page.locator("#rate strong")).to_have_text(re.compile("^[1-9]"))
         expect(page.locator("#latency strong")).to_contain_text("median")
-
-        follower = next(it for it in dev.bootstrap.split(",")[::-1] if it != dev.leader())
-        page.get_by_role("button", name=f"Pause {follower}").click()
-        expect(card(page, follower)).to_contain_text(re.compile(r"Lags: [\d,]+ log entr"))
-        check_phone(page)
 
         page.goto(object_address("Lock", "deploy"))
         parties = panel(page, "Holders and waiters").locator("li")
         expect(parties).to_have_text(
             [re.compile("holder since .*release.py"), re.compile("waiter #1.*hotfix.py")]
         )
+
+        # The button of `concoord dev` pauses for five seconds, in which a busy machine may log little.
+        page.goto("/#/")
+        follower = next(it for it in (2, 1) if it != cluster.leader())
+        its_card = card(page, cluster.addresses[follower])
+        expect(its_card).to_contain_text("at log entry")
+        cluster.replicas[follower].send_signal(signal.SIGSTOP)
+        expect(its_card).to_contain_text(re.compile(r"[\d,]+ new log entries"), timeout=90_000)
+        expect(its_card).to_contain_text("Down or paused")
+        expect(its_card).not_to_contain_text("Lags")
+        check_phone(page)
+
+
+def test_outage_is_shown_within_two_seconds(cluster: Cluster) -> None:
+    cluster.start("concoord.object.counter.Counter", 3)
+    with gateway(cluster.bootstrap) as api, console(api.url) as page:
+        page.goto(f"/#token={api.token}")
+        expect(page.locator("#health")).to_have_text("Serving: 3 of 3 members ready")
+        for number in range(3):
+            cluster.kill(number)
+        with takes_less_than(2):
+            page.locator("#health").get_by_text("No cluster").wait_for()
+        expect(page.locator("#members .state")).to_have_text(["Down or paused"] * 3)
+        # The next answers are as quick. Otherwise they would hide the end of the outage.
+        for _ in range(3):
+            with takes_less_than(2):
+                assert api.ask("GET", "status") == "503 unavailable"
+
+
+def test_double_click_on_kill_raises_no_false_alarm(dev: Dev, page: Page) -> None:
+    page.goto(f"/#token={dev.token}")
+    expect(page.locator("#health")).to_have_text("Serving: 3 of 3 members ready")
+    page.evaluate("""() => {
+        const health = document.querySelector("#health");
+        window.seen = [];
+        new MutationObserver(() => seen.push(health.textContent))
+            .observe(health, { subtree: true, childList: true, characterData: true });
+    }""")
+    kills = []
+    page.on("request", lambda request: kills.append(request) if "/kill" in request.url else None)
+    follower = next(it for it in dev.bootstrap.split(",")[::-1] if it != dev.leader())
+    page.get_by_role("button", name=f"Kill {follower}").dblclick(delay=50)
+    until(lambda: "has ended" in dev.log())
+    page.wait_for_function("() => seen.some((text) => text.includes('2 of 3'))")
+    assert len(kills) == 1
+    assert "No cluster" not in page.evaluate("seen")

@@ -58,7 +58,7 @@ def test_search_in_an_index_has_pages_that_survive_back_and_reload(page):
     expect(page.get_by_role("link", name="Previous")).to_be_visible()
     page.reload()
     expect_users(page, [4, 3, 2])
-    expect(page.locator("#page")).to_contain_text("3 objects on this page · 28 found")
+    expect(page.locator("#page")).to_contain_text("3 objects on this page · 28 objects found")
     expect(page.get_by_label("descending")).to_be_checked()
 
     page.get_by_label("profile.age is").fill("7")
@@ -88,7 +88,7 @@ def test_errors_of_a_search_are_shown_as_text(page):
 
 @pytest.mark.parametrize(
     ("pattern", "shown"),
-    [("User/*", "u7Role(name='GUEST', value=1)7"), ("User/u*", "with --read 'User/*'")],
+    [("User/*", "u7Role.GUEST7"), ("User/u*", "with --read 'User/*'")],
 )
 def test_reader_of_the_whole_class_sees_the_keys(page, pattern, shown):
     page.goto(f"/#token={token('viewer', '--read', pattern)}")

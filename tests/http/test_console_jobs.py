@@ -85,7 +85,7 @@ def test_jobs_are_listed_by_state_have_a_time_line_and_can_be_retried_and_cancel
 
         page.goto("/#token=" + token("operator", "--admin", "*"))
         page.goto("/#/history")
-        expect(page.locator("#page")).to_contain_text("finish")
+        expect(page.locator("#page")).to_contain_text("retry")
         expect(rows(page).filter(has_text="begin")).to_have_count(0)
         page.get_by_role("button", name="Show inner calls of jobs").click()
         expect(rows(page).filter(has_text="begin").first).to_be_visible()

@@ -182,5 +182,5 @@ def picture_of_the_overview(dev: Dev, page: Page) -> None:
             page.wait_for_timeout(58_000)
             follower = next(it for it in dev.bootstrap.split(",")[::-1] if it != dev.leader())
             page.get_by_role("button", name=f"Pause {follower}").click()
-            expect(page.locator("#members")).to_contain_text("Lags")
+            expect(page.locator("#members")).to_contain_text("new log entries")
             screenshot(page, "console")

@@ -1,4 +1,4 @@
-"""Opens the console in Chromium."""
+"""Opens the console in Chromium or Firefox."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from support.tokens import key_client
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from playwright.sync_api import Locator, Page
+    from playwright.sync_api import Browser, Locator, Page
 
 expect.set_options(timeout=20_000)
 
@@ -25,14 +25,24 @@ PHONE_WIDTH = 360
 
 
 @contextlib.contextmanager
-def console(url: str) -> Iterator[Page]:
+def launched(program: str = "chromium") -> Iterator[Browser]:
+    """Start `chromium` or `firefox-esr`. Playwright drives Firefox by WebDriver BiDi."""
+    require(program)
+    with sync_playwright() as playwright:
+        path = shutil.which(program)
+        if program == "chromium":
+            browser = playwright.chromium.launch(executable_path=path)
+        else:
+            browser = playwright.firefox.launch(executable_path=path, channel="moz-firefox")
+        with browser:
+            yield browser
+
+
+@contextlib.contextmanager
+def tab_of(browser: Browser, url: str, **options: object) -> Iterator[Page]:
     """Yield a page that must raise no exception, violate no policy, and ask no other host."""
-    require("chromium")
-    with (
-        sync_playwright() as playwright,
-        playwright.chromium.launch(executable_path=shutil.which("chromium")) as browser,
-    ):
-        context = browser.new_context(viewport={"width": 1280, "height": 800}, base_url=url)
+    size = {"width": 1280, "height": 800}
+    with browser.new_context(viewport=size, base_url=url, **options) as context:
         errors, urls, messages = [], [], []
         context.on("weberror", lambda error: errors.append(error.error))
         context.on("request", lambda request: urls.append(request.url))
@@ -41,6 +51,13 @@ def console(url: str) -> Iterator[Page]:
     errors += [it for it in urls if not it.startswith(url)]
     errors += [text for text in messages if "Failed to load resource" not in text]
     assert not errors, errors
+
+
+@contextlib.contextmanager
+def console(url: str, **options: object) -> Iterator[Page]:
+    """Yield such a page in a new Chromium."""
+    with launched() as browser, tab_of(browser, url, **options) as page:
+        yield page
 
 
 def token(name: str, *rights: str) -> str:
@@ -77,3 +94,10 @@ def check_phone(page: Page, height: int = 800) -> None:
     page.set_viewport_size({"width": PHONE_WIDTH, "height": height})
     expect(page.locator("body")).to_have_css("background-color", "rgb(18, 21, 27)")
     assert page.evaluate("document.documentElement.scrollWidth") <= PHONE_WIDTH
+
+
+def form_of(page: Page, signature: str) -> Locator:
+    """Open the form of a method."""
+    details = panel(page, "Methods").locator("details").filter(has_text=signature)
+    details.locator("summary").click()
+    return details

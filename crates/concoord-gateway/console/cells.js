@@ -1,48 +1,99 @@
-// Formats the values of attributes for table cells. A cell shows the plain value, such as a text
-// without quotes or a link to another object, instead of Python's `repr`.
+// Formats the values of an object's state for tables and for the tree. A text has no quotes, and the name of
+// another object is a link. Whatever is shown here, `notation.js` reads again.
 
 import { objectLink } from "./addresses.js";
 import { parentClassOf } from "./classes.js";
-import { element } from "./dom.js";
+import { element, hasEscapes, plain } from "./dom.js";
 import { count } from "./format.js";
-import { value } from "./values.js";
+import { tryRead, unquoted } from "./notation.js";
+import { quoted, separated, value } from "./values.js";
 import { muted } from "./widgets.js";
 
 const COLOURS = { bytes: "string", int: "number", float: "number", Decimal: "number", bool: "constant" };
-const SEQUENCES = ["list", "tuple", "set", "frozenset", "deque"];
 const NAME_TYPES = ["str", "int", "UUID"];
 const UNWRAPPED = ["$uuid", "$datetime", "$date", "$time", "$decimal", "$int"];
 
-/** Matches the `repr` of a Python string. The text of a long string consists of several such quoted pieces. */
-const QUOTED = /'((?:[^'\\]|\\.)*)'|"((?:[^"\\]|\\.)*)"/g;
+/** Inside a container, such a value is shown with its type. `1.5` would be read as a float. */
+const WRAPPED_TYPES = ["Decimal", "UUID", "datetime", "date", "time", "timedelta"];
 
-/** Turns the `repr` of a string into plain text. Escapes of invisible characters, such as `\n`, are kept. */
-const unquoted = (text) => text.replace(QUOTED, (_, one, other) => (one ?? other).replace(/\\(['\\])/g, "$1"));
+const BRACKETS = new Map([
+  ["list", ["[", "]"]],
+  ["tuple", ["(", ")"]],
+  ["set", ["{", "}"]],
+  ["frozenset", ["frozenset({", "})"]],
+  ["deque", ["deque([", "])"]],
+  ["dict", ["{", "}"]],
+  ["Counter", ["Counter({", "})"]],
+  ["OrderedDict", ["OrderedDict({", "})"]],
+]);
 
 const toMinutes = (time) => time.replace(/T(\d\d:\d\d)[:.\d]*/, " $1").replace("+00:00", " UTC");
 
+/** Whether a text needs quotes to be read as that text. `42` and `None` do. */
+const needsQuotes = (text) => text === "" || hasEscapes(text) || tryRead(text) !== text;
+
+/** Returns a text as it must be typed. */
+export const typedText = (text) => (needsQuotes(text) ? plain(quoted(text)) : text);
+
+const textElement = (text) => (needsQuotes(text) ? element("code", {}, value(text)) : element("span.verbatim", {}, text));
+
+/** Returns the name of the object that a node refers to, unless the node has only a part of it. */
+function nameIn(node) {
+  if (!NAME_TYPES.includes(node.type) || node.truncated) return undefined;
+  return node.type === "str" ? unquoted(node.text) : node.text;
+}
+
 /**
- * Returns an element that shows one node of an object's state. If the value is the name of another object, `parent`
+ * Returns an element that shows a node without children. If the value is the name of another object, `parent`
  * is the class of that object, and the element links to it.
  */
 export function textOf(node, parent) {
   if (node.type === "NoneType") return element("span.muted", { title: "None" }, "–");
-  const text = node.type === "str" ? unquoted(node.text) : node.text;
-  // Link only if the text is the exact name of the object. A shortened or escaped text is not.
-  if (parent && NAME_TYPES.includes(node.type) && !node.truncated && !node.text.includes("\\"))
-    return objectLink({ class: parent, name: text });
-  if (node.type === "str") return text ? element("span.verbatim", {}, text) : element("em.muted", {}, "empty");
+  const name = parent && nameIn(node);
+  if (typeof name === "string") return objectLink({ class: parent, name });
+  if (node.type === "str" && node.truncated) return element("span.verbatim", {}, unquoted(node.text));
+  if (node.type === "str") return textElement(unquoted(node.text));
+  // A bare duration would look like a time of day.
+  const text = node.type === "timedelta" || node.children ? notationOf(node) : node.text;
   return element(`code.${Object.hasOwn(COLOURS, node.type) ? COLOURS[node.type] : ""}`, {}, text);
+}
+
+/** Returns the content of a `code` element for a node with all that it contains. `parent` is as for `textOf`. */
+export function notationOf(node, parent) {
+  const { type, text, children } = node;
+  const name = parent && nameIn(node);
+  if (typeof name === "string") {
+    const link = objectLink({ class: parent, name });
+    return type === "str" ? ["'", link, "'"] : link;
+  }
+  if (node.truncated) return text;
+  if (type === "str") return value(unquoted(text));
+  if (!children) return WRAPPED_TYPES.includes(type) && !text.startsWith(type) ? `${type}(${text})` : text;
+  if (children.length === 0) return text;
+  const brackets = BRACKETS.get(type);
+  // The key of an item differs from its step: it has quotes, or the step is a number.
+  const hasFields = children.every((child) => child.key === child.step);
+  if (!brackets && !hasFields) return text;
+  const [open, close] = brackets ?? [`${type}(`, ")"];
+  const label = (key) => (brackets ? /dict|Counter/i.test(type) && `${key}: ` : `${key}=`);
+  const parts = children.map((child) => [label(child.key), notationOf(child, parent)]);
+  return [open, separated(parts), type === "tuple" && parts.length === 1 && ",", close];
+}
+
+/** Returns the value of a node as it must be typed, or an empty text if the node has only a part of the value. */
+export function typedValue(node) {
+  const isWhole = (it) => !it.truncated && it.type !== "SortedDict" && (it.children ?? []).every(isWhole);
+  if (!isWhole(node)) return "";
+  if (node.type === "str") return typedText(unquoted(node.text));
+  return node.type === "NoneType" ? "None" : textOf(node).textContent;
 }
 
 /** Returns the content of the table cell for an attribute. `attribute` may be a path such as `address.city`. */
 export function cellOf(className, attribute, node) {
   const parent = parentClassOf(className, attribute);
   if (node.type === "datetime") return element("span", { title: node.text }, toMinutes(node.text));
-  if (node.type === "SortedDict" || (node.size === 0 && node.children)) return muted(count(node.size, "item"));
-  const isFlat = SEQUENCES.includes(node.type) && node.children?.every((it) => !it.children);
-  if (!isFlat) return textOf(node, parent);
-  return [node.children.map((it, at) => [at > 0 && ", ", textOf(it, parent)]), node.truncated && ", …"];
+  if (node.type === "SortedDict") return muted(count(node.size, "item"));
+  return node.children ? element("code", {}, notationOf(node, parent)) : textOf(node, parent);
 }
 
 /** Returns the content of the table cell for one value of an index key, which the gateway has sent as JSON. */
@@ -50,7 +101,8 @@ export function keyCellOf(className, attribute, json) {
   if (json === null) return textOf({ type: "NoneType" });
   const form = UNWRAPPED.find((it) => typeof json === "object" && it in json);
   const text = form ? json[form] : json;
-  if (typeof text === "object") return element("code", {}, value(json));
+  if (typeof text === "object" || typeof text === "boolean") return element("code", {}, value(json));
   const parent = parentClassOf(className, attribute);
-  return parent ? objectLink({ class: parent, name: String(text) }) : element("span.verbatim", {}, String(text));
+  if (parent) return objectLink({ class: parent, name: String(text) });
+  return typeof json === "string" ? textElement(json) : element("span.verbatim", {}, String(text));
 }

@@ -76,6 +76,9 @@ const operationOf = (className, method) => api?.paths[`/v1/call/${findClass(clas
 /** Returns the tag of a class in the OpenAPI document, once that is loaded. */
 export const tagOf = (className) => api?.tags.find((it) => it["x-class"] === className || it.name === className);
 
+/** Returns the enums and the classes with fields that the hosted code uses. */
+export const valueClasses = () => api?.["x-value-classes"] ?? [];
+
 export const indexesOf = (className) => tagOf(className)?.["x-indexes"] ?? {};
 
 /** Returns the class of the objects that an attribute names, if an index says so. */

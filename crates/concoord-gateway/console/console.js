@@ -2,14 +2,17 @@
 
 import { address, here } from "./addresses.js";
 import { classEvents, followClasses, showClasses } from "./classes.js";
+import { followDeadJobs } from "./dead_jobs.js";
 import { $ } from "./dom.js";
 import { jobPage } from "./job.js";
 import { followMembers } from "./members.js";
 import { objectPage } from "./object.js";
 import { historyPage, overviewPage } from "./overview.js";
+import { keepPositions, restorePosition } from "./position.js";
 import { jobsPage, showJobsLink } from "./queues.js";
 import { followQuotas } from "./quotas.js";
 import { searchPage } from "./search.js";
+import { HAS_LINK, IS_FOLDER } from "./setting.js";
 import { takeTokenFromAddress, token, tokenEvents } from "./token.js";
 import { empty, pageHeading } from "./widgets.js";
 import { workerPage } from "./worker.js";
@@ -35,9 +38,10 @@ function start() {
   signedIn = new AbortController();
   $("#sign-in").hidden = Boolean(token());
   for (const node of document.querySelectorAll(".signed-in")) node.hidden = !token();
-  if (token()) for (const follow of [followMembers, followClasses, followQuotas]) follow(signedIn.signal);
+  if (token()) for (const follow of [followMembers, followClasses, followQuotas, followDeadJobs]) follow(signedIn.signal);
   else $("#token").focus();
   openPage();
+  restorePosition();
 }
 
 function openPage() {
@@ -59,18 +63,21 @@ function focusPage() {
   (location.hash === address("objects") ? $("#search") : heading)?.focus();
 }
 
-// A page is still empty when the browser would restore the scroll position.
-history.scrollRestoration = "manual";
+keepPositions();
 // "popstate" fires at once. "hashchange" is queued, so keys typed before it would reach the old page.
 addEventListener("popstate", () => {
   takeTokenFromAddress();
   openPage();
-  scrollTo(0, 0);
   focusPage();
+  restorePosition();
 });
 addEventListener("keydown", (event) => {
   // A key that is held down must not repeat a call.
   if (event.key === "Enter" && event.repeat) event.preventDefault();
+  if (event.key === "Escape" && $("#menu").ariaExpanded === "true") {
+    $("#menu").ariaExpanded = false;
+    $("#menu").focus();
+  }
   const isTyping = event.target.matches("input, textarea");
   if (event.key !== "/" || event.ctrlKey || event.metaKey || isTyping || !token()) return;
   event.preventDefault();
@@ -80,6 +87,9 @@ addEventListener("keydown", (event) => {
 $("#skip").onclick = focusPage;
 $("#menu").onclick = () => ($("#menu").ariaExpanded = $("#menu").ariaExpanded !== "true");
 
+$("#with-link").hidden = !HAS_LINK;
+$("#with-token").hidden = HAS_LINK;
+if (IS_FOLDER) $("#members").ariaLabel = "Folder";
 classEvents.addEventListener("change", showJobsLink);
 takeTokenFromAddress();
 tokenEvents.addEventListener("change", start);

@@ -4,7 +4,7 @@
 const INVISIBLE = /((?!(?<=\p{Emoji}|\ufe0f)\u200d\p{Extended_Pictographic})[\p{Cc}\p{Cf}\p{Cs}\p{Zl}\p{Zp}])/u;
 /** Words that are written from right to left. They would pull the numbers after them to their left. */
 const RIGHT_TO_LEFT = /((?:[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc]+ ?)+(?<! ))/u;
-const ESCAPES = { "\n": "\\n", "\r": "\\r", "\t": "\\t" };
+const ESCAPES = { "\r": "\\r", "\t": "\\t" };
 
 export const $ = (selector) => document.querySelector(selector);
 
@@ -68,8 +68,8 @@ function nodesOf(content) {
 function textNodes(text) {
   const wrap = (tag, className, textContent) => Object.assign(document.createElement(tag), { className, textContent });
   const isolate = (part, at) => (at % 2 ? wrap("bdi", "", part) : part ? new Text(part) : []);
-  const reveal = (part, at) =>
-    at % 2 ? wrap("span", "escape", escape(part)) : part.split(RIGHT_TO_LEFT).flatMap(isolate);
+  const mark = (part) => (part === "\n" ? wrap("span", "break", part) : wrap("span", "escape", escape(part)));
+  const reveal = (part, at) => (at % 2 ? mark(part) : part.split(RIGHT_TO_LEFT).flatMap(isolate));
   return text.split(INVISIBLE).flatMap(reveal);
 }
 
@@ -77,6 +77,9 @@ function escape(character) {
   const digits = character.codePointAt(0).toString(16);
   return ESCAPES[character] ?? (digits.length > 4 ? `\\U${digits.padStart(8, 0)}` : `\\u${digits.padStart(4, 0)}`);
 }
+
+/** Whether a text has characters that the page shows as escapes. A line break is shown as one. */
+export const hasEscapes = (text) => INVISIBLE.test(text.replaceAll("\n", ""));
 
 /** Returns a text for places without elements, such as the title of the tab. */
 export const plain = (...content) => element("span", {}, ...content).textContent;

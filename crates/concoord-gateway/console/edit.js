@@ -1,91 +1,121 @@
-// The form that replaces a value in the state of an object.
+// The form that replaces a value in the state of an object, or deletes an item.
 
+import { typedValue } from "./cells.js";
 import { classesLoaded, findClass } from "./classes.js";
-import { element, show } from "./dom.js";
-import { submitOnEnter } from "./forms.js";
+import { element, plain, show } from "./dom.js";
 import { explainCall, request } from "./gateway.js";
+import { argumentOf } from "./inputs.js";
+import { NotationError } from "./notation.js";
+import { sendOnce, valueField } from "./sending.js";
 import { isRepeated, muted, needs, Panel } from "./widgets.js";
 
-/** Returns the panel with the form. It is hidden unless the class is a user's Python class. */
-export function editPanel(object, signal, onEdit) {
-  const panel = new Panel("Edit");
-  const summary = element("summary", {}, "Replace a value");
-  panel.show(element("div.editor", {}, element("details", {}, summary, createForm(object, signal, onEdit))));
-  panel.node.hidden = true;
-  classesLoaded.then(() => {
-    const found = findClass(object.class);
-    panel.node.hidden = found !== undefined && (found.built_in || found.class.startsWith("concoord."));
-  });
-  return panel.node;
-}
+/** The panel with the form. It is hidden unless the class is a user's Python class. */
+export class EditPanel extends Panel {
+  #object;
+  #signal;
+  #onEdit;
+  #path = element("input", { required: true, placeholder: "Click a value of the state", autocapitalize: "off", spellcheck: false });
+  #newValue = valueField({ required: true });
+  #expected = valueField({ placeholder: "anything" });
+  #changesType = element("input", { type: "checkbox" });
+  #output = element("output", {});
+  #details;
 
-function createForm(object, signal, onEdit) {
-  const verbatim = { autocapitalize: "off", spellcheck: false };
-  const path = element("input", { required: true, placeholder: "data.cents", ...verbatim });
-  // An `input` would turn the line breaks of a pasted text into spaces.
-  const newValue = element("textarea", { rows: 1, onkeydown: submitOnEnter, ...verbatim });
-  const expected = element("textarea", { rows: 1, onkeydown: submitOnEnter, placeholder: "anything", ...verbatim });
-  const format = element(
-    "select",
-    {},
-    element("option", { value: "text" }, "Text, converted to the present type"),
-    element("option", { value: "json" }, "JSON, of any type"),
-  );
-  const output = element("output", {});
-  const report = (className, ...content) => show(Object.assign(output, { className }), content);
-  const form = element(
-    "form",
-    {},
-    element("p.muted", {}, "Indexes and references are checked, but no code of the class checks the value."),
-    element("label", {}, "Path", path),
-    element("label", {}, "Replace by", newValue),
-    element("label", {}, "Only if it is now", expected),
-    element("label", {}, "Written as", format),
-    element("div.actions", {}, element("button", { onclick: (click) => !isRepeated(click) }, "Replace")),
-    output,
-  );
-  let isWaiting = false;
-  form.onsubmit = async (event) => {
-    event.preventDefault();
-    if (isWaiting) return;
-    const isJson = format.value === "json";
-    if (isJson && ![newValue.value, expected.value || "null"].every(isValidJson))
-      return report("bad", 'This is not JSON. Write a value such as null, 5, "a text" or {"$decimal": "1.50"}.');
-    isWaiting = true;
-    report("muted", "waiting…");
+  constructor(object, signal, onEdit) {
+    super("Edit");
+    this.#object = object;
+    this.#signal = signal;
+    this.#onEdit = onEdit;
+    this.#details = element("details", {}, element("summary", {}, "Replace a value"), this.#createForm());
+    this.show(element("div.editor", {}, this.#details));
+    this.node.hidden = true;
+    classesLoaded.then(() => {
+      const found = findClass(object.class);
+      this.node.hidden = found !== undefined && (found.built_in || found.class.startsWith("concoord."));
+    });
+  }
+
+  /** Fills the form with a path, and with the present value in its `node` of the state. */
+  choose(path, node) {
+    if (this.node.hidden) return;
+    this.#details.open = true;
+    this.#path.value = path;
+    this.#newValue.value = typedValue(node);
+    this.#expected.value = "";
+    this.#changesType.checked = false;
+    this.#path.dispatchEvent(new Event("input", { bubbles: true }));
+    this.#report("");
+    this.#newValue.focus();
+    this.#newValue.select();
+  }
+
+  #createForm() {
+    const form = element(
+      "form",
+      {},
+      element("p.muted", {}, "Indexes and references are checked, but no code of the class checks the value."),
+      element("label", {}, "Path", this.#path),
+      element("label", {}, "Replace by", this.#newValue),
+      element("label", {}, "Only if it is now", this.#expected),
+      element("label.choice", {}, this.#changesType, "Allow another type"),
+    );
+    const replace = () =>
+      this.#send({ ...this.#field(this.#newValue, "changes", "texts"), change_types: this.#changesType.checked });
+    const buttons = sendOnce(form, { first: "Replace", again: "Replace again" }, replace);
+    const remove = element("button", { type: "button", onclick: (click) => this.#delete(click) }, "Delete the item");
+    form.append(element("div.actions", {}, buttons, remove), this.#output);
+    return form;
+  }
+
+  #delete(click) {
+    if (isRepeated(click) || !this.#path.reportValidity()) return;
+    if (confirm(`Delete the item ${plain(this.#path.value)}?`)) this.#send({ delete: [this.#path.value] });
+  }
+
+  /** Returns the part of the body for a field, under the key for values or under the key for texts. */
+  #field({ value: input }, ofValues, ofTexts) {
+    const json = valueOf(input);
+    return json === undefined ? { [ofTexts]: { [this.#path.value]: input } } : { [ofValues]: { [this.#path.value]: json } };
+  }
+
+  async #send(change) {
+    const condition = this.#expected.value ? this.#field(this.#expected, "expect", "expect_texts") : {};
+    const body = JSON.stringify({ ...change, ...condition });
+    const address = `objects/${encodeURIComponent(this.#object.class)}/edit`;
+    this.#report("muted", "waiting…");
     try {
-      const body = bodyOf(path.value, newValue.value, expected.value, isJson);
-      const address = `objects/${encodeURIComponent(object.class)}/edit`;
-      const { result } = await request("POST", address, { query: { name: object.name }, body, signal });
-      report("", result.map(describeChange));
+      const { result } = await request("POST", address, { query: { name: this.#object.name }, body, signal: this.#signal });
+      this.#report("", result.map(describeChange));
     } catch (error) {
-      report("bad", error.kind === "missing-right" ? needs("Editing", "--edit") : explainCall(error));
+      const message = explainCall(error).replace("pass change_types=True", "select “Allow another type”");
+      this.#report("bad", error.kind === "missing-right" ? needs("Editing", "--edit") : message);
     }
-    isWaiting = false;
-    onEdit();
-  };
-  return form;
-}
+    this.#onEdit();
+  }
 
-function isValidJson(text) {
-  try {
-    JSON.parse(text);
-    return true;
-  } catch {
-    return false;
+  #report(className, ...content) {
+    this.#output.className = className;
+    show(this.#output, content);
   }
 }
 
-/** JSON is sent as it was typed, because JavaScript would round large integers and turn 1.0 into 1. */
-function bodyOf(path, newValue, expected, isJson) {
-  const field = (key, text) => `"${key}": {${JSON.stringify(path)}: ${isJson ? text : JSON.stringify(text)}}`;
-  const fields = [field(isJson ? "changes" : "texts", newValue)];
-  if (expected) fields.push(field(isJson ? "expect" : "expect_texts", expected));
-  return `{${fields}}`;
+/**
+ * Returns the value of an input whose brackets or quotes tell its type, and of `None`. Returns `undefined` for
+ * other inputs, such as `1.10`: only the worker knows the present type, so it converts them or gives the advice.
+ */
+function valueOf(input) {
+  try {
+    const json = argumentOf(input, {}, {});
+    return json === null || (json !== input && /[\])}'"]$/.test(input.trim())) ? json : undefined;
+  } catch (error) {
+    if (error instanceof NotationError) return undefined;
+    throw error;
+  }
 }
 
 /** Shows the old and the new value, and their types if these differ. */
 function describeChange(change) {
+  if (change.deleted) return [change.path, ": deleted ", element("code", {}, change.old)];
   const typed = (text, type) => [element("code", {}, text), change.old_type !== change.new_type && muted(` (${type})`)];
   return [change.path, ": ", typed(change.old, change.old_type), " → ", typed(change.new, change.new_type)];
 }

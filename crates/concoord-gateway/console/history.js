@@ -6,6 +6,7 @@ import { explain, followPage, readPage } from "./feed.js";
 import { moment, ZONE } from "./format.js";
 import { poll } from "./gateway.js";
 import { actOf, callerOf, causeOf, detailsOf, isInsideQueue, outcomeOf } from "./records.js";
+import { HAS_ALL_RIGHTS } from "./setting.js";
 import { badge, empty, needs, Panel, table } from "./widgets.js";
 
 /** The address selects a page of the past. This is empty for the newest records. */
@@ -22,6 +23,8 @@ export class History extends Panel {
   #shownPast = "";
   #isPaused = false;
   #isFolded = true;
+  /** Tells which records of the shown page have a row. */
+  #counts;
   /** The positions of the records whose details are open. */
   #opened = new Set();
   #controls;
@@ -39,17 +42,24 @@ export class History extends Panel {
     if (chosen.getTime()) jump.value = chosen.toLocaleString("sv").replace(" ", "T");
     jump.onchange = () => this.#go({ until: jump.value ? new Date(Date.parse(jump.value) + 999).toISOString() : null });
 
+    let wasFolded = this.#isFolded;
     const refresh = async () => {
-      const last = this.#newest;
-      const page = await (last ? followPage(last, filter, limit, signal) : readPage(filter, limit, signal));
-      this.#newest = await explain(page, signal);
+      const isFolded = this.#isFolded;
+      // The history of a job itself has little else than inner calls.
+      const counts = (record) => !(isFolded && !filter.class && isInsideQueue(record));
+      const isSameView = isFolded === wasFolded;
+      const last = isSameView ? this.#newest : undefined;
+      const page = await (last ? followPage(last, filter, limit, signal, counts) : readPage(filter, limit, signal, counts));
+      this.#newest = await explain(page, signal, counts);
       if (page.records[0] !== last?.records[0]) onRecords(page.records);
 
       const [wanted, { before, until }] = [past(), here().parameters];
-      if (wanted && wanted !== this.#shownPast) {
-        this.#shown = await explain(await readPage({ ...filter, before, until }, limit, signal), signal);
+      if (wanted && (wanted !== this.#shownPast || !isSameView)) {
+        this.#shown = await explain(await readPage({ ...filter, before, until }, limit, signal, counts), signal, counts);
       }
-      if (!wanted && (!this.#isPaused || this.#shownPast)) this.#shown = page;
+      if (!wanted && (!this.#isPaused || this.#shownPast || !isSameView)) this.#shown = page;
+      this.#counts = counts;
+      wasFolded = isFolded;
       this.#shownPast = wanted;
       this.#draw();
     };
@@ -82,26 +92,26 @@ export class History extends Panel {
       [label.hidden, this.#jump.value] = [true, ""];
       this.#go({});
     };
-    // The history of a job itself has little else.
-    const inner = new Set(this.#filter.class ? [] : records.filter(isInsideQueue));
+    const unfolded = records.filter(this.#counts);
+    const hidden = records.length - unfolded.length;
     const fold = () => {
       this.#isFolded = !this.#isFolded;
-      this.#draw();
+      this.refresh();
     };
     show(
       this.#controls,
-      inner.size > 0 && button(fold, `${this.#isFolded ? "Show" : "Hide"} inner calls of jobs (${inner.size})`, "fold"),
+      hidden > 0 && button(fold, `Show inner calls of jobs (${hidden})`, "fold"),
+      hidden === 0 && !this.#isFolded && button(fold, "Hide inner calls of jobs", "fold"),
       isCurrent && (this.#isPaused ? badge("warn", "paused") : badge("good", "live")),
       isCurrent ? button(pause, this.#isPaused ? "Resume" : "Pause", "live") : button(showNewest, "Newest", "live"),
       label.hidden && button(chooseTime, "Go to a time"),
     );
 
     const titles = [`Time (${ZONE})`, "Caller", this.#filter.name === undefined && "Object", "Call and outcome"];
-    const unfolded = records.filter((record) => !(this.#isFolded && inner.has(record)));
     const rows = unfolded.flatMap((record) => this.#rows(record, titles.filter(Boolean).length));
     const older = before && button(() => this.#go({ before, until: here().parameters.until }), "Older");
     const none =
-      this.#filter.name === undefined
+      this.#filter.name === undefined && !HAS_ALL_RIGHTS
         ? ["No calls of objects for which this token has ", element("code", {}, "--admin"), "."]
         : "No calls.";
     const since = completeSince && ["Complete since ", moment(completeSince), ". "];
@@ -109,7 +119,7 @@ export class History extends Panel {
     this.show(
       rows.length
         ? table("stacked.history", titles, rows)
-        : empty(older ? "Nothing in this part of the history." : none),
+        : empty(older || hidden > 0 ? "Nothing else in this part of the history." : none),
       element("div.foot", {}, element("span", {}, since, until, "Reads are not recorded."), older),
     );
   }

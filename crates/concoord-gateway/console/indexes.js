@@ -1,9 +1,12 @@
 // Searches in the indexes of a class, and their form.
 //
 // An address has a search as `index`, `value0`, `value1` and so on, `start`, `stop` and `reverse`.
+// Its values are as the user has typed them.
 
 import { element, plain } from "./dom.js";
-import { read } from "./gateway.js";
+import { Problem, read } from "./gateway.js";
+import { minuteOf, searchTextOf } from "./inputs.js";
+import { NotationError, read as readValue } from "./notation.js";
 
 /** A count may have to read every key, so its result is cached for this many times the time that it took. */
 const COUNT_LIFETIME_FACTOR = 50;
@@ -14,14 +17,26 @@ let counted;
 export const pathOf = (...parts) => parts.map(encodeURIComponent).join("/");
 
 function requestFor(route, search) {
-  const value = [];
-  while (`value${value.length}` in search) value.push(search[`value${value.length}`]);
-  return [pathOf(route, search.class, search.index), { value, start: search.start, stop: search.stop }];
+  const values = [];
+  while (`value${values.length}` in search) values.push(valueOf(search[`value${values.length}`]));
+  const [start, stop] = [search.start, search.stop].map((input) => input && searchTextOf(valueOf(input)));
+  const minute = !start && !stop && minuteOf(values.at(-1));
+  const value = (minute ? values.slice(0, -1) : values).map(searchTextOf);
+  return [pathOf(route, search.class, search.index), { value, start, stop, ...minute }];
+}
+
+function valueOf(input) {
+  try {
+    return readValue(input);
+  } catch (error) {
+    throw error instanceof NotationError ? new Problem({ type: "bad-request", detail: error.message }) : error;
+  }
 }
 
 export async function findRows(search, limit, signal) {
   const [path, query] = requestFor("find", search);
-  return (await read(path, { ...query, reverse: search.reverse, after: search.after, limit }, signal)).rows;
+  const page = { reverse: search.reverse, after: search.after, limit };
+  return (await read(path, { ...query, ...page }, signal, { hasValues: true })).rows;
 }
 
 /** Returns the number of all rows of a search; null if the cluster does not tell it in time. */

@@ -2,7 +2,7 @@
 
 import { classLink, nameOf } from "./addresses.js";
 import { element, show } from "./dom.js";
-import { editPanel } from "./edit.js";
+import { EditPanel } from "./edit.js";
 import { moment, relative } from "./format.js";
 import { methodsPanel } from "./forms.js";
 import { nullFor, poll, read } from "./gateway.js";
@@ -22,7 +22,7 @@ export function objectPage({ class: className = "", name = "" }, signal) {
   const summary = element("p.muted", {});
   const lastChange = element("p.lead", {});
   const [parties, timers] = ["Holders and waiters", "Timers"].map((title) => new Panel(title));
-  const tree = new StateTree(object, signal);
+  const tree = new StateTree(object, signal, (path, node) => editor.choose(path, node));
   let record;
   const onRecords = (records) => {
     record = records.find(isChange);
@@ -64,8 +64,8 @@ export function objectPage({ class: className = "", name = "" }, signal) {
   });
   const refreshAll = () => [refreshNow, tree.refresh, history.refresh].forEach((wake) => wake());
   const methods = methodsPanel(object, signal, refreshAll);
-  const editor = editPanel(object, signal, refreshAll);
-  for (const node of [history.node, methods, editor]) node.classList.add("late");
+  const editor = new EditPanel(object, signal, refreshAll);
+  for (const node of [history.node, methods, editor.node]) node.classList.add("late");
   return [
     element("div.title", {}, pageHeading([classLink(className)], nameOf(name)), summary),
     lastChange,
@@ -73,7 +73,7 @@ export function objectPage({ class: className = "", name = "" }, signal) {
       "div.sides",
       {},
       element("div.stack", {}, tree.node, history.node),
-      element("div.stack", {}, childrenPanel(object, signal), parties.node, timers.node, methods, editor),
+      element("div.stack", {}, childrenPanel(object, signal), parties.node, timers.node, methods, editor.node),
     ),
   ];
 }

@@ -2,10 +2,12 @@
 
 import { address, changed, nameOf } from "./addresses.js";
 import { findClass } from "./classes.js";
-import { $, element, show } from "./dom.js";
-import { number, relative } from "./format.js";
+import { $, element, plain, show } from "./dom.js";
+import { count, number, relative } from "./format.js";
 import { poll, read } from "./gateway.js";
 import { actionOf, ask, CLASS, stateBadge, STATES } from "./job.js";
+import { pager } from "./pager.js";
+import { HAS_ALL_RIGHTS } from "./setting.js";
 import { badge, empty, link, muted, needs, pageHeading, Panel, table } from "./widgets.js";
 
 const PAGE_ROWS = 25;
@@ -36,16 +38,16 @@ export function jobsPage({ queue, state, task, after }, signal) {
     element(
       "tr",
       { key: job.id },
-      element("td", {}, link(address("job", { queue, id: job.id }), job.id)),
+      element("td.short", {}, link(address("job", { queue, id: job.id }), job.id)),
       element(
-        "td",
+        "td.short",
         {},
         element("a", { href: changed({ task: job.task, after: null }), title: "Only this task" }, job.task),
       ),
-      element("td", {}, stateBadge(job.state)),
-      element("td", {}, job.attempt),
-      element("td.muted", {}, relative(job.changed)),
-      element("td", {}, noteOf(job)),
+      element("td.narrow", {}, stateBadge(job.state)),
+      element("td.narrow", {}, element("span.label.muted", {}, "attempt "), job.attempt),
+      element("td.narrow.muted", {}, relative(job.changed)),
+      element("td.wide", {}, element("div.clamped", {}, noteOf(job))),
       element("td.narrow", {}, actionOf(queue, job, notice, refreshNow)),
     );
 
@@ -85,15 +87,15 @@ export function jobsPage({ queue, state, task, after }, signal) {
       Object.keys(STATES).map((name) => tab(name, byState[name] ?? 0)),
       allTasks,
     );
-    const pager = [
-      after && element("a.button", { href: changed({ after: null }) }, "First"),
-      next && element("a.button", { href: changed({ after: next }) }, "Next"),
-    ];
+    const links = pager({
+      first: Boolean(after) && changed({ after: null }),
+      next: Boolean(next) && changed({ after: next }),
+    });
     panel.show(
+      links && element("div.heading", { key: "pager" }, muted(count(jobs.length, "job"), " on this page"), links),
       jobs.length
-        ? table("dense", ["Id", "Task", "State", "Attempt", "Changed", "Note", "Action"], jobs.map(row))
+        ? table("stacked.jobs", ["Id", "Task", "State", "Attempt", "Changed", "Note", "Action"], jobs.map(row))
         : empty("No jobs."),
-      (after || next) && element("div.foot", {}, element("span", {}), element("span.actions", {}, pager)),
     );
   }
 
@@ -119,8 +121,10 @@ function queuesPage(signal) {
       );
     const tasks = Object.keys(unserved);
     const warning = tasks.length > 0 && [" ", badge("warn", "no worker"), muted(" for ", tasks.join(", "))];
+    // On a phone, the column of the dead jobs is out of sight.
+    const dead = states.dead > 0 && [" ", link(address("jobs", { queue: name, state: "dead" }), badge("bad", `${number(states.dead)} dead`))];
     const cells = [
-      element("td", {}, link(address("jobs", { queue: name }), nameOf(name)), warning),
+      element("td.queue", {}, link(address("jobs", { queue: name }), nameOf(name)), dead, warning),
       Object.keys(STATES).map(cell),
     ];
     return element("tr", { key: name }, cells, element("td.muted", {}, since && relative(since)));
@@ -133,7 +137,7 @@ function queuesPage(signal) {
     panel.show(
       rows.length
         ? table("dense", ["Queue", ...Object.keys(STATES), "Oldest ready job"], rows)
-        : empty("There are no queues that this token may read."),
+        : empty(HAS_ALL_RIGHTS ? "There are no queues." : "There are no queues that this token may read."),
       more,
     );
   };
@@ -146,7 +150,10 @@ function noteOf({ state, worker, due, error, unserved }) {
     unserved && badge("warn", "no worker has this task"),
     state === "running" && worker,
     due && muted(STATES[state].due, " ", relative(due)),
-    state !== "done" && error && element("code.bad", {}, error),
+    state !== "done" && error && element("code.bad", { title: plain(error) }, withoutModule(error)),
   ];
   return parts.filter(Boolean).map((part, at) => [at > 0 && muted(" · "), part]);
 }
+
+/** Shortens `concoord.exception.FatalJobError: …` to `FatalJobError: …`, which leaves room for the message. */
+const withoutModule = (error) => error.replace(/^(?:[\w<>]+\.)+(?=\w+(?:: |$))/, "");

@@ -3,6 +3,7 @@
 import { $, element, show } from "./dom.js";
 import { size } from "./format.js";
 import { poll, read } from "./gateway.js";
+import { PLACE } from "./setting.js";
 import { muted } from "./widgets.js";
 
 const REFUSALS = {
@@ -19,7 +20,7 @@ export function followQuotas(signal) {
       $("#quotas"),
       quotas && [element("h2", {}, "Quotas"), gauge("Store", quotas.stored), gauge("Memory", quotas.memory)],
     );
-    show($("#full"), refusal && [`The cluster is above a quota. ${refusal}`, advice]);
+    show($("#full"), refusal && [`The ${PLACE} is above a quota. ${refusal}`, advice]);
   };
   // The badge reports an outage.
   poll(signal, 3000, refresh, () => {});

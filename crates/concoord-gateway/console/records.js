@@ -4,7 +4,8 @@ import { address, fullObjectLink, shortName } from "./addresses.js";
 import { CREATE, parametersOf, returnsFencingToken } from "./classes.js";
 import { element, plain } from "./dom.js";
 import { count } from "./format.js";
-import { call, value } from "./values.js";
+import { IS_FOLDER, PLACE } from "./setting.js";
+import { call, separated, value } from "./values.js";
 import { badge, facts, link, muted } from "./widgets.js";
 
 /** What happened, for the kinds of records that are no plain calls. */
@@ -25,26 +26,56 @@ const KINDS = {
 /** Whether a record has taken effect. A method that raises may also have changed its object. */
 export const isChange = ({ undone, outcome }) => !undone && !["raised", "refused", "waiting"].includes(outcome.status);
 
-/** Whether a record is a call that a job queue and its jobs make among themselves. */
-export const isInsideQueue = ({ parent, class: className, method }) =>
-  Boolean(parent) &&
-  (["concoord.object.storedjob.StoredJob", "concoord.object.jobpage.JobPage"].includes(className) ||
-    (className === "concoord.object.jobs.Jobs" && ["moved", "end_waits"].includes(method)));
+const EDIT = "__concoordedit__";
+
+/** The methods of a queue that programs and people call. Only its workers and its jobs call the others. */
+const METHODS_OF_USERS = [
+  "start",
+  "start_for",
+  "signal",
+  "cancel",
+  "retry",
+  "retry_failed_steps",
+  "delete",
+  "keep_finished",
+  "pause",
+  "resume",
+];
+
+/** Whether a record is a call that a job queue, its jobs and its workers make among themselves. */
+export const isInsideQueue = ({ kind, class: className, method }) =>
+  ["concoord.object.storedjob.StoredJob", "concoord.object.jobpage.JobPage"].includes(className) ||
+  (className === "concoord.object.jobs.Jobs" && kind !== "removal" && !METHODS_OF_USERS.includes(method));
 
 export function callerOf({ caller }) {
-  if (!caller) return muted("the cluster");
+  if (!caller) return muted(`the ${PLACE}`);
   const { token, program } = caller;
   const name = token && element("a", { href: address("history", { token }), title: "What this token has done" }, token);
   return [name, " ", program && element("span.verbatim", {}, program)];
 }
 
 export function actOf({ kind, class: className, method, arguments: given, unrecorded, outcome }) {
+  if (method === EDIT) return editOf(outcome);
   const name = [element("span.method", {}, method), unrecorded && muted("(…)")];
   // A creation has arguments, but no method.
   const written = given && call(method || shortName(className), given, parametersOf(className, method || CREATE));
   const isCall = method || (kind === "creation" && given);
   const label = kind === "creation" && outcome.error ? "not created" : KINDS[kind];
   return [label && [badge("muted", label), " "], isCall && element("code", {}, written || name)];
+}
+
+const code = (text) => element("code", {}, text);
+
+/** Says which paths an edit has changed, with their values if the class is recorded. A long list is cut. */
+function editOf({ value: changes }) {
+  if (!Array.isArray(changes) || changes.length === 0) return "edit";
+  const describeChange = ({ path, old, new: replacement, deleted }) => [
+    deleted ? "deleted " : "edited ",
+    element("code.method", {}, path),
+    old !== undefined && [": ", code(old)],
+    !deleted && replacement !== undefined && [" → ", code(replacement)],
+  ];
+  return separated(changes.map((change) => (change.path ? describeChange(change) : "…")));
 }
 
 /** A longer result is folded. */
@@ -56,6 +87,8 @@ function describe({ class: className, method, outcome }, isFolded) {
   const { status, error } = outcome;
   switch (status) {
     case "returned": {
+      // The result of an edit lists its changes, which `actOf` shows.
+      if (method === EDIT) return null;
       const isToken = outcome.value && returnsFencingToken(className, method);
       if (!("value" in outcome)) return badge("muted", status);
       const result = value(outcome.value);
@@ -97,7 +130,7 @@ export function detailsOf(record) {
     Time: [time, " · ", link(before, "all calls up to here")],
     Position: position,
     Object: className && [className, " ", element("code", {}, value(name))],
-    Token: caller && (caller.token ?? muted("none: the caller has the cluster key")),
+    Token: caller && (caller.token ?? (!IS_FOLDER && muted("none: the caller has the cluster key"))),
     Program: caller && [caller.program, caller.host && ` on ${caller.host}`],
     Session: caller && value(caller.session),
     Values: record.cut && "Long ones were cut at “…”.",

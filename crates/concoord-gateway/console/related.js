@@ -2,12 +2,14 @@
 // and the objects that refer to a given parent object.
 
 import { address, objectLink, shortName } from "./addresses.js";
-import { keyCellOf } from "./cells.js";
+import { keyCellOf, typedText } from "./cells.js";
 import { childIndexesOf, indexesOf, loadApi } from "./classes.js";
 import { element } from "./dom.js";
 import { number } from "./format.js";
 import { nullFor, poll, read } from "./gateway.js";
 import { pathOf } from "./indexes.js";
+import { searchTextOf } from "./inputs.js";
+import { tryRead } from "./notation.js";
 import { link, muted, Panel } from "./widgets.js";
 
 const MATCHES_MAX = 5;
@@ -30,12 +32,13 @@ export const uniqueIndexesOf = (className) =>
  * object found.
  */
 export async function matchesOf(className, text, signal) {
+  const json = tryRead(text) ?? text;
   const itemsOf = async ({ index, attribute }) => {
     const find = (query) =>
       read(pathOf("find", className, index), { ...query, limit: MATCHES_MAX }, signal).catch(nullIfRefused);
     // A search by prefix works only for strings. If it finds nothing, search for the exact value.
-    const begun = await find({ prefix: text });
-    const page = begun?.rows.length ? begun : await find({ value: text });
+    const begun = await find({ prefix: typeof json === "string" ? json : text });
+    const page = begun?.rows.length ? begun : await find({ value: searchTextOf(json) });
     return (page?.rows ?? []).map(({ name, key }) =>
       element(
         "li",
@@ -65,7 +68,7 @@ export function childrenPanel(object, signal) {
       if (problem.kind === "missing-right") denied.add(path);
       return nullIfRefused(problem);
     });
-    const target = address("objects", { class: className, index, value0: object.name });
+    const target = address("objects", { class: className, index, value0: typedText(object.name) });
     const amount = reply && muted(` ${number(reply.count)}`);
     return element("li", { key: path }, element("span", {}, link(target, `${shortName(className)}.${attribute}`), amount));
   };

@@ -35,24 +35,30 @@ export function searchPage({ class: className, prefix = "" }, signal) {
   matches.node.hidden = true;
 
   let [table, typing, matched] = [];
+  /** Returns whether there may be a match. */
   const showMatches = async () => {
     const text = input.value;
     const items = className && text ? await loadApi().then(() => matchesOf(className, text, signal)) : [];
-    if (text !== input.value) return;
+    if (text !== input.value) return true;
     matches.node.hidden = items.length === 0;
     matches.show(element("ul.matches", {}, items));
+    return items.length > 0;
   };
   const list = () => {
     table?.stop();
-    table = new ObjectTable(panel, here().parameters, signal);
     // The table reports an outage.
-    matched = showMatches().catch(() => {});
+    matched = showMatches().catch(() => true);
+    table = new ObjectTable(panel, here().parameters, signal, matched);
   };
   const search = () => {
     clearTimeout(typing);
     typing = undefined;
     if (signal.aborted) return;
-    history.replaceState(null, "", address("objects", { class: className, prefix: input.value || null }));
+    const target = address("objects", { class: className, prefix: input.value || null });
+    // Back returns to a search in an index or to a later page, but not to each typed letter.
+    const isWorthKeeping = Object.keys(here().parameters).some((name) => name !== "class" && name !== "prefix");
+    if (isWorthKeeping) history.pushState(null, "", target);
+    else history.replaceState(null, "", target);
     showIndexes();
     list();
   };

@@ -1,6 +1,6 @@
 // A table with one page of objects, which follows their changes.
 
-import { address, classLink, objectLink } from "./addresses.js";
+import { address, classLink, fullObjectLink, objectLink } from "./addresses.js";
 import { cellOf, keyCellOf } from "./cells.js";
 import { classesLoaded, findClass, indexesOf, isExplicit, loadApi } from "./classes.js";
 import { element } from "./dom.js";
@@ -9,8 +9,12 @@ import { count, number, relative } from "./format.js";
 import { nullFor, poll, read } from "./gateway.js";
 import { countRows, findRows } from "./indexes.js";
 import { describe } from "./object.js";
+import { pager } from "./pager.js";
 import { actOf, callerOf, isChange } from "./records.js";
-import { statePath, TIMERS } from "./tree.js";
+import { HAS_ALL_RIGHTS } from "./setting.js";
+import { similarNames } from "./similar_names.js";
+import { completeNames, statePath, TIMERS } from "./tree.js";
+import { separated } from "./values.js";
 import { badge, empty, muted, table } from "./widgets.js";
 
 const PAGE_ROWS = 25;
@@ -28,9 +32,6 @@ const ROW_LIFETIME_MS = 5000;
 /** So is any other row after this time, since a change by `__concoord_lost__` may have no record. */
 const RECORDED_ROW_LIFETIME_MS = 30_000;
 
-/** The address of the previous page, by the address of a page. The cluster lists only forward. */
-const previous = new Map();
-
 const keyOf = (object) => `${object.class} ${object.name}`;
 const nullWithoutHistory = nullFor("missing-right", "no-history");
 
@@ -40,7 +41,12 @@ export class ObjectTable {
   #signal;
   #objects = [];
   #hasMore = false;
-  /** How many objects a search in an index finds on all pages, if that is known. */
+  /** If no name starts with the prefix: the objects whose names do so in another case. */
+  #similar;
+  /** Resolves to whether the page shows a match elsewhere, and that result. */
+  #matched;
+  #hasMatch = false;
+  /** How many rows a search in an index finds on all pages, if that is known. */
   #total = null;
   /** What is known about each object, by its key. */
   #rows = new Map();
@@ -48,12 +54,13 @@ export class ObjectTable {
   #latest;
   #showsState = true;
 
-  /** `listed` resolves once the names are shown. Their attributes follow. */
-  constructor(panel, { class: className, prefix, after, after_class, after_name, ...search }, pageSignal) {
+  /** `listed` resolves once the names are shown. Their attributes follow. `matched` tells of other matches. */
+  constructor(panel, { class: className, prefix, after, after_class, after_name, ...search }, pageSignal, matched) {
     const controller = new AbortController();
     this.stop = () => controller.abort();
     this.#signal = AbortSignal.any([controller.signal, pageSignal]);
     this.#panel = panel;
+    this.#matched = matched;
     this.#query =
       className && search.index
         ? { class: className, ...search, after }
@@ -77,13 +84,19 @@ export class ObjectTable {
       ? await this.#find()
       : await read("objects", { ...this.#query, limit: PAGE_ROWS + 1 }, this.#signal);
     [this.#objects, this.#hasMore] = [found.slice(0, PAGE_ROWS), found.length > PAGE_ROWS];
+    if (found.length === 0 && this.#query.prefix) {
+      this.#similar ??= await similarNames(this.#query.class, this.#query.prefix, this.#signal);
+      this.#hasMatch = await this.#matched;
+    }
     const keys = new Set(this.#objects.map(keyOf));
     for (const key of this.#rows.keys()) if (!keys.has(key)) this.#rows.delete(key);
     this.#draw();
   }
 
   async #find() {
-    const [rows] = await Promise.all([findRows(this.#query, PAGE_ROWS + 1, this.#signal), loadApi()]);
+    // A value of the search may name an enum.
+    await loadApi();
+    const rows = await findRows(this.#query, PAGE_ROWS + 1, this.#signal);
     // The records of the history have the dotted name.
     const className = findClass(this.#query.class)?.class ?? this.#query.class;
     return rows.map((row) => ({ ...row, class: className }));
@@ -121,6 +134,7 @@ export class ObjectTable {
         if (problem.kind === "missing-right") this.#showsState = false;
       });
     }
+    if (row.state) await completeNames(object, row.state, this.#signal);
     row.fields = new Map(fieldsOf(row.state?.children ?? []));
     if (!row.state) row.description = await describe(object, this.#signal);
     const page =
@@ -133,7 +147,7 @@ export class ObjectTable {
 
   #draw() {
     if (this.#signal.aborted) return;
-    const { class: className, prefix = "", index } = this.#query;
+    const { class: className, index } = this.#query;
     const indexed = indexesOf(className)[index]?.attributes ?? [];
     const columns = columnsOf([...this.#rows.values()]);
     const attributes = columns.length ? columns.filter((it) => !indexed.includes(it)) : null;
@@ -146,21 +160,34 @@ export class ObjectTable {
       this.#latest && "By",
     ];
     const rows = this.#objects.map((object) => this.#row(object, indexed, attributes));
-    const none = prefix ? "No name starts like this." : "There are no objects that this token may read.";
     const isFirst = !["after", "after_class"].some((name) => this.#query[name] !== undefined);
-    const open = className &&
-      isFirst && [
-        " You can open ",
-        objectLink({ class: className, name: prefix }),
-        isExplicit(className) ? " and create it." : " all the same, and call its methods.",
-      ];
-    const pager = this.#pager(isFirst);
-    const total = this.#total !== null && ` · ${number(this.#total)} found`;
-    const amount = muted(count(rows.length, "object"), pager ? [" on this page", total] : " found");
+    const links = this.#pager(isFirst);
     this.#panel.show(
-      (pager || (index && rows.length > 0)) && element("div.heading", { key: "pager" }, amount, pager),
-      rows.length ? table("dense", titles, rows) : empty(index ? "The index has no such objects." : [none, open]),
+      (links || (index && rows.length > 0)) && element("div.heading", { key: "pager" }, this.#amount(links), links),
+      rows.length ? table("dense", titles, rows) : empty(this.#nothingFound(isFirst)),
     );
+  }
+
+  #amount(hasPages) {
+    const { attributes, each } = indexesOf(this.#query.class)[this.#query.index] ?? {};
+    // An object has an entry for each item. It has only one entry with a given item.
+    const hasEntries = each !== undefined && !(`value${attributes.indexOf(each)}` in this.#query);
+    const amount = (rows) => (hasEntries ? `${number(rows)} ${rows === 1 ? "entry" : "entries"}` : count(rows, "object"));
+    const total = this.#total !== null && ` · ${amount(this.#total)} found`;
+    const note = hasEntries && [". An object has one entry for each item of ", element("code", {}, each), "."];
+    return muted(amount(this.#objects.length), hasPages ? [" on this page", total] : " found", note);
+  }
+
+  #nothingFound(isFirst) {
+    const { class: className, prefix = "", index } = this.#query;
+    if (index) return "The index has no such objects.";
+    const noObjects = HAS_ALL_RIGHTS ? "There are no objects." : "There are no objects that this token may read.";
+    const none = prefix ? "No name starts like this." : noObjects;
+    if (this.#similar?.length > 0)
+      return [none, " In another case or spelling: ", separated(this.#similar.map(className ? objectLink : fullObjectLink))];
+    if (!className || !isFirst || this.#hasMatch) return none;
+    const action = isExplicit(className) ? " and create it." : " all the same, and call its methods.";
+    return [none, " You can open ", objectLink({ class: className, name: prefix }), action];
   }
 
   #row(object, indexed, attributes) {
@@ -184,17 +211,12 @@ export class ObjectTable {
 
   #pager(isFirst) {
     const last = this.#objects.at(-1);
-    const button = (text, href) =>
-      element("a.button", href ? { href, key: text } : { ariaDisabled: true, key: text }, text);
     const after = this.#query.class
       ? { after: last?.cursor ?? last?.name }
       : { after_class: last?.class, after_name: last?.name };
-    const own = address("objects", this.#query);
     const next = this.#hasMore && address("objects", { ...this.#query, ...after });
-    if (next) previous.set(next, own);
     const first = !isFirst && address("objects", { ...this.#query, after: null, after_class: null, after_name: null });
-    const buttons = [button("First", first), button("Previous", previous.get(own)), button("Next", next)];
-    return (next || first) && element("span.actions", {}, buttons);
+    return pager({ first, next });
   }
 }
 

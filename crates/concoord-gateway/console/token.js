@@ -1,6 +1,7 @@
 // The token. It stays in the tab, and passes to other tabs of the console that ask for it.
 
 import { $, show } from "./dom.js";
+import { HAS_LINK } from "./setting.js";
 
 /** A reverse proxy may serve the gateways of several clusters under one origin. Each has its own token. */
 const KEY = `token ${new URL(".", location.href).pathname}`;
@@ -21,7 +22,7 @@ function setToken(text, reason = "") {
 }
 
 /** Forgets a token that the cluster has refused. */
-export const dropToken = (reason) => setToken(null, reason);
+export const dropToken = (reason) => setToken(null, HAS_LINK ? "This link is not valid, or no longer." : reason);
 
 /** `concoord dev` prints an address with the token. Take it out of the address bar. */
 export function takeTokenFromAddress() {

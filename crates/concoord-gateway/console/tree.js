@@ -1,6 +1,6 @@
 // The state of an object as a tree. The gateway sends its top, and other parts on request.
 
-import { textOf } from "./cells.js";
+import { notationOf, textOf } from "./cells.js";
 import { loadApi, parentClassOf } from "./classes.js";
 import { element } from "./dom.js";
 import { number } from "./format.js";
@@ -24,10 +24,32 @@ const isBranch = (node) => node.children?.length > 0 || node.next === 0;
 
 const isPaged = (node) => node.type === "SortedDict" && node.size > PAGE_ITEMS;
 
+/** An edit can't name an item of these. */
+const UNORDERED = ["set", "frozenset"];
+
+/** Loads the rest of each shortened text below a node that is the name of another object. A link needs all of it. */
+export async function completeNames(object, node, signal, path = []) {
+  if (node.type === "str" && node.truncated && parentAt(object.class, path)) {
+    const query = { name: object.name, path: JSON.stringify(path) };
+    Object.assign(node, await read(statePath(object.class), query, signal).catch(nullFor("not-found")));
+  }
+  await Promise.all((node.children ?? []).map((child) => completeNames(object, child, signal, [...path, child.step])));
+}
+
+/** Returns the class of the objects that the value at a path names. A number is the position of an item. */
+const parentAt = (className, path) => parentClassOf(className, path.filter((step) => typeof step === "string").join("."));
+
+/** Returns the name of a node in the path of an edit. */
+function nameInEdit({ key, step }) {
+  if (typeof step === "string" && /^[a-z]\w*$/i.test(step)) return step;
+  return /^['"]/.test(key) || !key.includes(".") ? key : JSON.stringify(key);
+}
+
 export class StateTree extends Panel {
   #className;
   #read;
   #root;
+  #onChoice;
   /** By the JSON of a path: whether the user has opened it, and how many pages of it. */
   #isOpen = new Map();
   #pages = new Map();
@@ -36,9 +58,11 @@ export class StateTree extends Panel {
   /** The texts at the last refresh, by the JSON of their path. */
   #texts = new Map();
 
-  constructor(object, signal) {
+  /** `onChoice` gets the path and the node of a value that the user clicks. */
+  constructor(object, signal, onChoice) {
     super("State", { denial: needs("Showing the attributes", "--admin") });
     this.#className = object.class;
+    this.#onChoice = onChoice;
     this.#read = (path, offset) =>
       read(statePath(object.class), { name: object.name, path: JSON.stringify(path), offset }, signal).catch(
         nullFor("not-found"),
@@ -46,6 +70,7 @@ export class StateTree extends Panel {
     const refresh = async () => {
       const [root] = await Promise.all([this.#read([]), loadApi()]);
       if (root) await this.#complete(root, []);
+      if (root) await completeNames(object, root, signal);
       this.#root = root;
       this.#draw();
     };
@@ -113,9 +138,8 @@ export class StateTree extends Panel {
     const key = isBranch(node)
       ? element("button.toggle.key", { onclick, ariaExpanded: isOpen }, node.key)
       : element("span.key", {}, node.key);
-    // A number is the position of an item.
-    const parent = parentClassOf(this.#className, path.filter((step) => typeof step === "string").join("."));
-    const text = isBranch(node) ? element("code.preview", {}, !isOpen && node.text) : textOf(node, parent);
+    const parent = parentAt(this.#className, path);
+    const text = isBranch(node) ? element("code.preview", {}, !isOpen && notationOf(node)) : textOf(node, parent);
     // Another key makes a new element, whose animation marks the change.
     const last = before.get(id) ?? { text: node.text, changes: 0 };
     const changes = last.changes + (last.text === node.text ? 0 : 1);
@@ -131,7 +155,19 @@ export class StateTree extends Panel {
     const rest = isOpen
       ? element("ul", {}, this.#children(node, path, before))
       : !isBranch(node) && this.#more(node, path);
-    return element("li", { key: id }, element("div.node", {}, key, text, type), rest);
+    return element("li", { key: id }, element("div.node", { onclick: (click) => this.#choose(click, path) }, key, text, type), rest);
+  }
+
+  #choose(click, path) {
+    // The user may select a text to copy it.
+    if (click.target.closest("a, button") || !getSelection().isCollapsed) return;
+    const nodes = [];
+    for (const step of path) {
+      const outer = nodes.at(-1) ?? this.#root;
+      if (UNORDERED.includes(outer.type)) break;
+      nodes.push(outer.children.find((child) => child.step === step));
+    }
+    if (nodes[0].key !== TIMERS) this.#onChoice(nodes.map(nameInEdit).join("."), nodes.at(-1));
   }
 
   #pager({ offset = 0, children = [], size }, path) {

@@ -1,24 +1,31 @@
-// Shows the JSON forms of values as Python writes them.
+// Shows the JSON forms of values as Python writes them. `notation.js` reads them again.
 
 import { element } from "./dom.js";
 
 const token = (kind, text) => element(`span.${kind}`, {}, text);
-const separated = (parts) => parts.map((part, at) => [at > 0 && ", ", part]);
+export const separated = (parts) => parts.map((part, at) => [at > 0 && ", ", part]);
 const all = (items) => separated(items.map(value));
 const pairs = (entries) => ["{", separated(entries.map(([key, item]) => [value(key), ": ", value(item)])), "}"];
 const named = (entries) => entries.map(([name, item]) => [token("muted", `${name}=`), value(item)]);
 const built = (name) => (text) => [name, "(", token("number", text), ")"];
 
-function quoted(text) {
+/** Returns a text in quotes. `element` adds the escapes of invisible characters. */
+export function quoted(text) {
   const quote = text.includes("'") && !text.includes('"') ? '"' : "'";
-  return quote + text.replaceAll("\\", "\\\\").replaceAll(quote, `\\${quote}`) + quote;
+  return quote + text.replaceAll("\\", "\\\\").replaceAll(quote, `\\${quote}`).replaceAll("\n", "\\n") + quote;
+}
+
+function instance({ kind, name, fields = {} }) {
+  // A combination of flags has no name of its own.
+  const isMember = kind?.endsWith("enum") && /^[^|]+$/.test(fields.name ?? "");
+  return isMember ? token("constant", `${name}.${fields.name}`) : [name, "(", separated(named(Object.entries(fields))), ")"];
 }
 
 /** The values that JSON lacks. `docs/reference/conventions.md` lists them. */
 const FORMS = {
   $tuple: (items) => ["(", all(items), items.length === 1 && ",", ")"],
   $set: (items) => (items.length ? ["{", all(items), "}"] : "set()"),
-  $frozenset: (items) => ["frozenset({", all(items), "})"],
+  $frozenset: (items) => (items.length ? ["frozenset({", all(items), "})"] : "frozenset()"),
   $map: pairs,
   $bytes: built("bytes"),
   $int: (digits) => token("number", digits),
@@ -31,7 +38,7 @@ const FORMS = {
   $time: built("time"),
   $timedelta: (parts) => ["timedelta(", all(parts), ")"],
   $exception: ({ name, args }) => [name, "(", all(args), ")"],
-  $instance: ({ name, fields }) => [name, "(", separated(named(Object.entries(fields))), ")"],
+  $instance: instance,
 };
 
 /** Returns the content of a `code` element for a value. */

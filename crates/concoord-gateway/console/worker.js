@@ -4,6 +4,7 @@ import { classLink, fullObjectLink, nameOf } from "./addresses.js";
 import { element } from "./dom.js";
 import { count, duration, number, relative, size } from "./format.js";
 import { poll, read } from "./gateway.js";
+import { IS_FOLDER } from "./setting.js";
 import { badge, empty, facts, needs, pageHeading, Panel, table } from "./widgets.js";
 
 const ROWS_MAX = 50;
@@ -37,7 +38,7 @@ function now({ replica, running, waiting_calls, refused_calls }, rate) {
   const long = running?.seconds >= 1 && running;
   const caller = long?.caller;
   const all = facts({
-    Replica: replica,
+    Replica: !IS_FOLDER && replica,
     Busy: percent(rate((it) => it.busy_seconds)),
     Running: long && [badge("warn", duration(long.seconds)), ` ${long.kind} ${long.method} `, long.class && fullObjectLink(long)],
     Caller: caller && `${caller.program} on ${caller.host}${caller.token ? `, token ${caller.token}` : ""}`,
@@ -81,7 +82,7 @@ function sizes({ class_bytes, largest_objects }) {
 }
 
 function archive({ archive: it }) {
-  if (!it) return empty("This replica has no --archive.");
+  if (!it) return empty(IS_FOLDER ? "This folder has no archive." : "This replica has no --archive.");
   const lag = it.lag_seconds ? duration(it.lag_seconds) : it.lag_seconds === 0 && "none";
   const all = facts({
     URL: it.url,

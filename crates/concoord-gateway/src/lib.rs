@@ -39,6 +39,7 @@ mod request;
 mod routes;
 mod sessions;
 mod site;
+mod status;
 mod tokens;
 mod watch;
 

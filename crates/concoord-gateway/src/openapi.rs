@@ -40,6 +40,9 @@ pub(crate) async fn document(head: &Parts, token_client: &TokenClient) -> Result
     for (name, schema) in hosted["components"].as_object().into_iter().flatten() {
         document["components"]["schemas"][name] = schema.clone();
     }
+    if let Some(value_classes) = hosted.get("value_classes") {
+        document["x-value-classes"] = value_classes.clone();
+    }
     let searches = ["find", "count", "distinct"]
         .map(|kind| (kind, take_get(&mut document, &format!("/v1/{kind}/{{class}}/{{index}}"))));
     let searches_of_class = ["find", "count"]

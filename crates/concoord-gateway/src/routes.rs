@@ -22,7 +22,7 @@ use crate::sessions::{HttpSessions, SessionInUse};
 use crate::tokens::{TokenClient, Tokens};
 use crate::{
     FaultInjection, GatewayConfig, ReplicaFault, console, event_stream, history_route,
-    index_routes, inventory, objects, openapi, overview, site, watch,
+    index_routes, inventory, objects, openapi, overview, site, status, watch,
 };
 
 pub(crate) struct Gateway {
@@ -73,7 +73,11 @@ impl Gateway {
             return Ok(reply::whole("text/plain", "ok\n"));
         }
         site::check_host(&head.headers, &self.config.hosts)?;
-        if let Some(file) = console::file(head.uri.path()) {
+        let setting = console::Setting {
+            has_owner: self.tokens.has_owner(),
+            is_folder: self.config.bootstrap.folder().is_some(),
+        };
+        if let Some(file) = console::file(head.uri.path(), setting) {
             return Ok(file);
         }
         if !is_from_allowed_site {
@@ -186,9 +190,7 @@ impl Gateway {
                 let advice = |_| ProblemKind::BadRequest.with("after must be the id of an object");
                 overview::held(token_client, after.map_err(advice)?).await
             }
-            JsonEndpoint::Status => {
-                overview::status(token_client, self.faults(token_client).is_some()).await
-            }
+            JsonEndpoint::Status => self.status(token_client).await,
             JsonEndpoint::Worker => overview::worker(token_client).await,
             JsonEndpoint::FailedTimers => {
                 let after = parameters(head, ["after_class", "after_name"])?;
@@ -243,6 +245,16 @@ impl Gateway {
         let call = HttpCall::parse_edit(head, body, &classes, class)?;
         let key = header(head, "Idempotency-Key")?.map(str::to_owned);
         call.run(token_client, None, key, self.config.timeout).await
+    }
+
+    async fn status(&self, token_client: &TokenClient) -> Result<Json, Problem> {
+        let has_faults = self.faults(token_client).is_some();
+        if let Some(json) = status::read(token_client, has_faults).await? {
+            return Ok(json);
+        }
+        let renewed = self.tokens.accept(token_client.token.clone()).await?;
+        let json = status::read(&renewed, has_faults).await?;
+        json.ok_or_else(|| ProblemKind::Unavailable.with("the replicas belong to another cluster"))
     }
 
     async fn session_of(

@@ -67,6 +67,8 @@ pub(crate) struct TokenClient {
     /// For the history. Only one request at a time has a thread for them.
     pub(crate) other_replicas: Arc<Mutex<OtherReplicas>>,
     pub(crate) budget: Budget,
+    /// The members, as the gateway has last seen them.
+    pub(crate) view: RefCell<View>,
     cluster: ClusterId,
     used_at: Cell<Instant>,
     /// When [`TokenClient::is_cluster_replaced`] has last looked.
@@ -94,8 +96,10 @@ impl Tokens {
 
     /// Returns the client for the token of a request. The replicas check a new token.
     pub(crate) async fn authenticate(&self, head: &Parts) -> Result<Rc<TokenClient>, Problem> {
-        let Some(text) = token_in_url(head) else { return self.check(bearer_token(head)?).await };
-        let token_client = self.check(&text).await?;
+        let Some(text) = token_in_url(head) else {
+            return self.check(head, bearer_token(head)?).await;
+        };
+        let token_client = self.check(head, &text).await?;
         // URLs reach the logs of proxies. The replicas have confirmed the claim.
         if let Ok(Identity::Client { rights, until: Some(_), .. }) =
             token_client.token.claim().parse()
@@ -109,19 +113,28 @@ impl Tokens {
         ))
     }
 
-    async fn check(&self, text: &str) -> Result<Rc<TokenClient>, Problem> {
+    async fn check(&self, head: &Parts, text: &str) -> Result<Rc<TokenClient>, Problem> {
         let token: Token = text.parse().map_err(|error| ProblemKind::InvalidToken.with(error))?;
         if self.owner.as_ref().is_some_and(|owner| !owner.has_signed(&token)) {
             return Err(ProblemKind::InvalidToken
                 .with("open the address that the running `concoord console` has printed"));
         }
         if let Some(known) = self.find(&token) {
+            // The next check waits for seconds during an outage. The status route has a faster one.
+            if head.uri.path() == "/v1/status" {
+                return Ok(known);
+            }
             match known.is_cluster_replaced().await {
                 Ok(false) => return Ok(known),
                 Ok(true) => {}
                 Err(problem) => return Err(self.forget_if_invalid(&token, problem)),
             }
         }
+        self.accept(token).await
+    }
+
+    /// Lets the replicas check a token, and returns its client for the cluster that answers now.
+    pub(crate) async fn accept(&self, token: Token) -> Result<Rc<TokenClient>, Problem> {
         let permit = timeout(CONNECT_TIMEOUT, self.checks.acquire()).await;
         let _permit = permit.map_err(|_| {
             ProblemKind::Unavailable.with("too many new tokens wait for their check")
@@ -130,9 +143,10 @@ impl Tokens {
             Some(_) => self.bootstrap.clone(),
             None => self.bootstrap.with_token(token.clone()),
         };
-        let (client, view) = connect(origin(None, "concoord gateway"), &bootstrap).await?;
+        let program = if self.has_owner() { "concoord console" } else { "concoord gateway" };
+        let (client, view) = connect(origin(None, program), &bootstrap).await?;
         let cluster = view.cluster;
-        self.cluster.follow(view, &bootstrap).await?;
+        self.cluster.follow(view.clone(), &bootstrap).await?;
         self.accepted.borrow_mut().retain(|_, known| known.cluster == cluster);
 
         // A concurrent request with the same token may have connected in the meantime.
@@ -149,12 +163,18 @@ impl Tokens {
             bootstrap,
             client,
             budget: Budget::new(),
+            view: view.into(),
             cluster,
             used_at: Instant::now().into(),
             checked_at: Instant::now().into(),
             hosted: None.into(),
         };
         Ok(Rc::clone(accepted.entry(new.token.wire().into()).or_insert_with(|| Rc::new(new))))
+    }
+
+    /// Whether only the link of `concoord console` is valid.
+    pub(crate) const fn has_owner(&self) -> bool {
+        self.owner.is_some()
     }
 
     fn find(&self, token: &Token) -> Option<Rc<TokenClient>> {

@@ -122,7 +122,9 @@ impl Bootstrap {
     }
 
     /// Returns the data folder that has the socket of the replica.
-    pub(crate) fn folder(&self) -> Option<&Path> {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn folder(&self) -> Option<&Path> {
         self.folder.as_deref()
     }
 

@@ -93,6 +93,8 @@ class Shapes:
     def __init__(self) -> None:
         """Start without named classes."""
         self.definitions = Definitions()
+        self.classes: set[type] = set()
+        """The classes that the annotations name."""
         self._named: dict[object, Shape] = {}
         self._open: set[object] = set()
         """The names whose shapes are being built."""
@@ -164,6 +166,7 @@ class Shapes:
         return containers.constrained(inner, metadata, self.definitions)
 
     def _class(self, cls: type, variables: dict[Any, Shape]) -> Shape:
+        self.classes.add(cls)
         key = cls, _key(variables)
         if key in self._named:
             return self._named[key]

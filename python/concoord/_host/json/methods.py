@@ -17,6 +17,7 @@ from concoord._host.json.errors import MismatchError, Path, refusal
 from concoord._host.json.records import Field, object_schema, read_fields
 from concoord._host.json.schemas import TYPES, Schema, type_of
 from concoord._host.json.shape import ANY, Memo, Shape, with_units
+from concoord._host.json.value_classes import describe_value_classes
 
 _BY_POSITION = {Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD}
 _BY_NAME = {Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY}
@@ -209,6 +210,9 @@ class JsonMethods:
                 "classes": classes,
                 "components": components,
                 "indexes": indexes,
+                "value_classes": describe_value_classes(
+                    self._classes.values(), self._shapes.classes
+                ),
             }
         )
 
