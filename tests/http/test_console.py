@@ -115,7 +115,7 @@ def test_console_shows_holder_waiter_load_and_lag(cluster: Cluster, tmp_path: Pa
             [re.compile("holder since .*release.py"), re.compile("waiter #1.*hotfix.py")]
         )
 
-        # The button of `concoord dev` pauses for five seconds, in which a busy machine may log little.
+        # The pause lasts as long as a busy machine needs to log enough entries.
         page.goto("/#/")
         follower = next(it for it in (2, 1) if it != cluster.leader())
         its_card = card(page, cluster.addresses[follower])

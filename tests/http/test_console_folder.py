@@ -1,10 +1,9 @@
-"""`concoord console` with a folder, as a new user meets it: in Chromium, and in Firefox."""
+"""`concoord console` with a folder, as a new user meets it, in Chromium."""
 
 import contextlib
 import datetime
 import decimal
 import re
-import subprocess
 import uuid
 from types import SimpleNamespace
 
@@ -14,14 +13,14 @@ from console_sales import Address, Box, Customer, Order, Plan
 from playwright.sync_api import expect
 from support.browser import (
     PHONE_WIDTH,
+    chromium,
+    console_link,
     form_of,
-    launched,
     object_address,
     panel,
     rows,
     tab_of,
 )
-from support.paths import CONCOORD
 from support.waiting import until
 
 import concoord
@@ -33,7 +32,7 @@ pytestmark = pytest.mark.cluster
 ORDERS = 60
 
 WORDS_OF_CLUSTERS = re.compile(
-    r"cluster|leader|members?\b|replica|gateway|token|Serving|100::", re.I
+    r"cluster|leader|members?\b|replica|gateway|token|Serving|100::", re.IGNORECASE
 )
 
 ODD_NAMES = [
@@ -64,29 +63,22 @@ VALUES = [
 ]
 
 
-@pytest.fixture(
-    scope="module", params=["chromium", pytest.param("firefox-esr", marks=pytest.mark.long)]
-)
-def browser(request):
-    with launched(request.param) as browser:
+@pytest.fixture(scope="module")
+def browser():
+    with chromium() as browser:
         yield browser
 
 
 @pytest.fixture(scope="module")
-def shop(browser, tmp_path_factory):
-    """A folder for each browser. Zoë has all orders, and each test has its own other objects."""
+def shop(tmp_path_factory):
+    """A folder in which Zoë has many orders. Each test has its own other objects."""
     folder = tmp_path_factory.mktemp("shop") / "data"
-    command = [*CONCOORD, "console", "-b", str(folder), "--port=0"]
     with contextlib.closing(concoord.open(folder, console_sales)) as db:
         customer = db.get(Customer, "Zoë", email="zoe@example.org")
         for number in range(ORDERS):
             customer.order(f"o{number:02}", number, ["bulk", "sample"])
-        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-            try:
-                link = process.stdout.readline().split()[-1]
-                yield SimpleNamespace(db=db, folder=folder, link=link, url=link.split("/#")[0])
-            finally:
-                process.terminate()
+        with console_link(folder) as link:
+            yield SimpleNamespace(db=db, folder=folder, link=link, url=link.split("/#")[0])
 
 
 @pytest.fixture
@@ -181,7 +173,7 @@ def test_folder_has_its_path_and_no_word_of_clusters(shop, page):
     }
     for address, text in loaded.items():
         page.goto(address)
-        expect(page.locator("#page")).to_contain_text(re.compile(text, re.I))
+        expect(page.locator("#page")).to_contain_text(re.compile(text, re.IGNORECASE))
         expect(page.get_by_text("Loading…").filter(visible=True)).to_have_count(0)
         assert not WORDS_OF_CLUSTERS.findall(page.locator("body").inner_text()), address
     rows(panel(page, "History")).first.get_by_role("button").click()

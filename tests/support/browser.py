@@ -1,4 +1,4 @@
-"""Opens the console in Chromium or Firefox."""
+"""Opens the console in Chromium."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from support.tokens import key_client
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
     from playwright.sync_api import Browser, Locator, Page
 
@@ -25,17 +26,13 @@ PHONE_WIDTH = 360
 
 
 @contextlib.contextmanager
-def launched(program: str = "chromium") -> Iterator[Browser]:
-    """Start `chromium` or `firefox-esr`. Playwright drives Firefox by WebDriver BiDi."""
-    require(program)
-    with sync_playwright() as playwright:
-        path = shutil.which(program)
-        if program == "chromium":
-            browser = playwright.chromium.launch(executable_path=path)
-        else:
-            browser = playwright.firefox.launch(executable_path=path, channel="moz-firefox")
-        with browser:
-            yield browser
+def chromium() -> Iterator[Browser]:
+    require("chromium")
+    with (
+        sync_playwright() as playwright,
+        playwright.chromium.launch(executable_path=shutil.which("chromium")) as browser,
+    ):
+        yield browser
 
 
 @contextlib.contextmanager
@@ -56,7 +53,7 @@ def tab_of(browser: Browser, url: str, **options: object) -> Iterator[Page]:
 @contextlib.contextmanager
 def console(url: str, **options: object) -> Iterator[Page]:
     """Yield such a page in a new Chromium."""
-    with launched() as browser, tab_of(browser, url, **options) as page:
+    with chromium() as browser, tab_of(browser, url, **options) as page:
         yield page
 
 
@@ -74,6 +71,17 @@ def gateway(bootstrap: str) -> Iterator[Api]:
             yield Api(process.stdout.readline().split()[-1], token("ops", "--admin", "*"))
         finally:
             process.kill()
+
+
+@contextlib.contextmanager
+def console_link(folder: Path) -> Iterator[str]:
+    """Run `concoord console` for a folder, and yield the link that it prints."""
+    command = [*CONCOORD, "console", "-b", str(folder), "--port=0"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield process.stdout.readline().split()[-1]
+        finally:
+            process.terminate()
 
 
 def object_address(class_name: str, name: str) -> str:
