@@ -86,9 +86,8 @@ class Tab:
         self._act("pointer", [move, *presses])
 
     def type(self, keys):
-        self._act(
-            "key", [{"type": it, "value": key} for key in keys for it in ("keyDown", "keyUp")]
-        )
+        strokes = [{"type": it, "value": key} for key in keys for it in ("keyDown", "keyUp")]
+        self._act("key", strokes)
 
     def _act(self, device, actions):
         source = {"type": device, "id": device, "actions": actions}
