@@ -3,11 +3,12 @@
 import dataclasses
 import datetime
 import enum
+import http  # noqa: F401 - a replica takes only values of modules that it has imported
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 import attrs
-import numpy as np  # noqa: F401 - a replica takes only values of modules that it has imported
+import numpy as np  # noqa: F401
 import pydantic
 
 import concoord
@@ -76,6 +77,31 @@ class Shelf:
         self.tree = None
         for _ in range(12):
             self.tree = Box(self.tree, self.tree)
+
+
+class Line:
+    cents = 7
+
+
+class GiftLine(Line):
+    cents = 8
+
+
+class Ranked:
+    rank = 5
+
+
+class Uneven(Ranked):
+    """Has any values in its attributes, in a dict and in an instance."""
+
+    def fill(self, values, is_gift):
+        vars(self).clear()
+        self.data = {}
+        self.line = GiftLine() if is_gift else Line()
+        parts = {"": vars(self), "data": self.data, "line": vars(self.line)}
+        for path, value in values.items():
+            part, _, name = path.rpartition(".")
+            parts[part][name] = value
 
 
 class Customer:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
+import signal
 import subprocess
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
@@ -12,6 +15,7 @@ from support.dev import CONCOORD
 from support.folders import OPEN
 from support.needs import require
 from support.pages import blocks
+from support.waiting import until
 
 import concoord
 from concoord import proxy
@@ -21,6 +25,69 @@ if TYPE_CHECKING:
 
 PAGE = "docs/reference/sql.md"
 ITEMS = "sql", "SELECT items FROM Cart", "--json", "-b", "./data"
+
+LIBRARY = """
+import dataclasses, enum, os
+from decimal import Decimal
+import concoord
+
+class State(enum.Enum):
+    NEW = 1
+
+class Cents(int):
+    pass
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Price:
+    net: int
+    tax: int
+
+class Cover:
+    color = "red"
+
+class Item:
+    shelf = "main"
+    fine = Decimal("0.50")
+
+class Book(Item):
+    LIMIT = 3
+    state = State.NEW
+    price = Price(100, 19)
+    vendor = os.environ.get("VENDOR")  # concoord: ignore
+
+    def add(self, cents):
+        self.cover = Cover()
+        self.cents = Cents(cents)
+
+    def move(self):
+        self.shelf = "attic"
+        self.vendor = "ann"
+
+class Loan:
+    def __init__(self, days, day):
+        self.days = days
+        self.day = day
+        self.notes = concoord.SortedDict()
+
+    @property
+    def weeks(self):
+        return self.days // 7
+
+    @weeks.setter
+    def weeks(self, weeks):
+        self.days = weeks * 7
+
+    def extend(self, day):
+        self.weeks = 4
+        self.until = day
+"""
+FILL_LIBRARY = """
+import concoord, library
+db = concoord.open("./data", library.Book, library.Loan)
+db.get(library.Book, 1).add(9)
+db.get(library.Book, 2).add(100)
+db.get(library.Book, 2).move()
+"""
 
 
 @pytest.mark.pages
@@ -40,6 +107,66 @@ def test_folder_is_read_while_it_is_open_and_without_its_code(project: Project) 
     # No replica could run this code.
     project.write("shop.py", "raise ImportError")
     assert json.loads(project.command(*ITEMS).stdout) == [{"items": [1]}]
+
+
+def test_closed_folder_has_the_defaults_and_columns_of_its_classes(project: Project, monkeypatch):
+    def ask(query: str) -> list[tuple]:
+        rows = json.loads(project.command("sql", query, "--json", "-b", "./data").stdout)
+        return [tuple(it.values()) for it in rows]
+
+    monkeypatch.setenv("VENDOR", "a secret")
+    project.write("library.py", LIBRARY)
+    project.output(FILL_LIBRARY)
+    (project.folder / "library.py").unlink()
+    books = "SELECT shelf, fine, state, price.net, cover.color, cents FROM Book ORDER BY cents"
+    expected = [("main", "0.50", 1, 100, "red", 9), ("attic", "0.50", 1, 100, "red", 100)]
+    assert ask(books) == expected
+    loans = "SELECT avg(days), max(month(day)), max(year(until)), count(key) FROM Loan, Loan_notes"
+    assert ask(loans) == [(None, None, None, 0)]
+    tables = json.loads(project.command("sql", "--json", "-b", "./data").stdout)
+    columns = {it["name"]: [column["name"] for column in it["columns"]] for it in tables}
+    assert columns["Loan"] == ["object_name", "day", "days", "until"]
+    assert "LIMIT" not in columns["Book"]
+    # A default from the environment is not stored, so SQL can't know it.
+    words = [*CONCOORD, "sql", "SELECT vendor FROM Book", "-b", "./data"]
+    failed = subprocess.run(words, cwd=project.folder, capture_output=True, text=True, check=False)
+    assert 'default that the class computes in object "1"' in failed.stderr
+    assert "secret" not in str(ask("FROM Book"))
+
+    # Another branch has no `Book`, and gives other values to the other classes.
+    branch = LIBRARY.replace("class Book", "class _Book").replace('"red"', '"blue"')
+    project.write("library.py", branch.replace("net: int\n    tax: int", "tax: int\n    net: int"))
+    project.output('import concoord, library; concoord.open("./data", library.Loan)')
+    assert ask(books) == expected
+
+
+def test_copy_of_a_closed_folder_is_deleted_when_all_processes_get_sigterm(project: Project):
+    project.output(OPEN + "cart.add(1)")
+    temporary = project.folder / "temporary"
+    temporary.mkdir()
+    # The copy of the folder waits for a writer of this pipe.
+    (project.folder / "data" / "lock.tmp").unlink(missing_ok=True)
+    os.mkfifo(project.folder / "data" / "lock.tmp")
+    environment = {**os.environ, "TMPDIR": str(temporary), "PATH": ""}
+    with subprocess.Popen([*CONCOORD, *ITEMS], cwd=project.folder, env=environment) as process:
+        try:
+            until(lambda: list(temporary.glob("*/lock.tmp")))
+            children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
+            for child in children:
+                os.kill(int(child), signal.SIGTERM)
+        finally:
+            process.terminate()
+    until(lambda: not list(temporary.iterdir()))
+
+
+def test_query_on_a_closed_folder_has_no_temporary_file_with_a_name(project: Project) -> None:
+    project.output(OPEN + "cart.add(1)")
+    temporary = project.folder / "temporary"
+    temporary.mkdir()
+    words = [*CONCOORD, "sql", f"SELECT count(*) AS n FROM glob('{temporary}/**')", "--json"]
+    environment = {**os.environ, "TMPDIR": str(temporary)}
+    output = subprocess.check_output([*words, "-b", "./data"], cwd=project.folder, env=environment)
+    assert json.loads(output) == [{"n": 0}]
 
 
 def test_green_threads_run_queries_and_leave_no_files(project: Project, monkeypatch) -> None:

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import csv
 import gc
 import io
 import json
 import os
 import select
+import signal
 import socket
 import subprocess
 import sys
 import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import duckdb
@@ -33,7 +36,6 @@ from concoord.testing import Cluster
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
 
 TEXTS = ["=1+1", "+1", "-1", "@A1", "\t=1", " =1", "a=1", 'say "hi", twice\n', "\x1b[2J", ""]
 TOTAL = 'SELECT sum(cents) FROM "Order"'
@@ -70,6 +72,15 @@ def temporary(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("TMPDIR", str(folder))
     monkeypatch.setattr(tempfile, "tempdir", None)
     return folder
+
+
+def open_files(process: int, folder: Path) -> list[str]:
+    """Return the files in that folder which a process has open, also those without a name."""
+    targets = []
+    for descriptor in Path(f"/proc/{process}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            targets.append(str(descriptor.readlink()))
+    return [it for it in targets if it.startswith(str(folder))]
 
 
 def command(*words: object, code: int = 0, **options: Any) -> str:
@@ -125,17 +136,25 @@ def test_task_gets_the_rows_and_other_tasks_run_meanwhile(address: str) -> None:
     asyncio.run(main())
 
 
-def test_cancelled_task_ends_its_copy(temporary: Path) -> None:
+def test_cancelled_task_ends_its_copy() -> None:
+    def has_copier() -> bool:
+        lines = []
+        for children in Path("/proc/self/task").glob("*/children"):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                pids = children.read_text().split()
+                lines += [Path(f"/proc/{it}/cmdline").read_bytes() for it in pids]
+        return any(b"--copy" in it for it in lines)
+
     async def main(silent: socket.socket) -> None:
         with concoord.aio.open(f"127.0.0.1:{silent.getsockname()[1]}", timeout="1h") as db:
             query = asyncio.ensure_future(db.sql(TOTAL))
-            await asyncio.to_thread(until, lambda: list(temporary.iterdir()))
+            await asyncio.to_thread(until, has_copier)
             query.cancel()
 
     with socket.create_server(("127.0.0.1", 0)) as silent:
         # This waits for the thread of the query.
         asyncio.run(main(silent))
-    assert list(temporary.iterdir()) == []
+    assert not has_copier()
 
 
 @pytest.mark.long
@@ -189,6 +208,7 @@ def test_mistakes_are_explained(db, address: str) -> None:
     with pytest.raises(ClosedError):
         db.sql(TOTAL)
     assert '"Order"' in command("FROM Order", "-b", address, code=1)
+    assert "\\t" not in command("SELECT sum(text) FROM Shelf", "-b", address, code=1)
     assert "objects edit" in command("DELETE FROM Shelf", "-b", address, code=8)
 
 
@@ -233,35 +253,55 @@ def test_no_token_can_run_sql(address: str, tmp_path: Path, monkeypatch) -> None
             session.sql(TOTAL)
 
 
-def test_copy_is_private_and_lives_as_long_as_its_relations(db, temporary: Path) -> None:
+def test_copy_has_no_name_and_lives_as_long_as_its_relations(db, temporary: Path) -> None:
     derived = db.sql('FROM "Order"').filter("cents > 1000")
     gc.collect()
-    (folder,) = temporary.iterdir()
-    assert folder.stat().st_mode & 0o777 == 0o700
+    assert open_files(os.getpid(), temporary)
+    assert list(temporary.iterdir()) == []
     assert derived.fetchall() == [("1", "ada", 1200)]
     del derived
-    assert list(temporary.iterdir()) == []
+    assert not open_files(os.getpid(), temporary)
     with pytest.raises(duckdb.BinderException):
         db.sql("SELECT missing FROM Shelf")
-    assert list(temporary.iterdir()) == []
+    assert not open_files(os.getpid(), temporary)
 
 
-def test_copy_survives_a_forked_child_but_not_a_kill(address: str, temporary: Path) -> None:
+def test_copy_survives_a_forked_child(address: str) -> None:
     program = f"""
 import concoord, os, sys
 relation = concoord.open({address!r}).sql({TOTAL!r})
 if not os.fork():
     sys.exit()
 os.wait()
-print(relation.fetchall(), flush=True)
-input()
+print(relation.fetchall())
 """
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen([sys.executable, "-c", program], **pipes) as process:
-        assert process.stdout.readline() == b"[(1700,)]\n"
-        assert len(list(temporary.iterdir())) == 1
-        process.kill()
-    until(lambda: not list(temporary.iterdir()))
+    assert subprocess.check_output([sys.executable, "-c", program]) == b"[(1700,)]\n"
+
+
+def test_killed_command_leaves_no_file(address: str, temporary: Path) -> None:
+    query = "SELECT text FROM Shelf, range(1_000_000_000_000)"
+    words = [*CONCOORD, "sql", query, "-o", temporary / "a.csv", "-b", address]
+    with subprocess.Popen(words, start_new_session=True) as process:
+
+        def has_result() -> bool:
+            children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
+            return any(Path(f"/proc/{it}/fd/1").stat().st_size for it in children)
+
+        try:
+            until(has_result)
+        finally:
+            os.killpg(process.pid, signal.SIGKILL)
+    assert list(temporary.iterdir()) == []
+
+
+def test_query_beyond_the_memory_writes_no_file_and_names_the_variable(
+    address: str, temporary: Path, monkeypatch
+) -> None:
+    monkeypatch.setenv("CONCOORD_SQL_MEMORY", "20MB")
+    query = "SELECT sum(n) FROM (SELECT DISTINCT hash(range) AS n FROM range(3_000_000))"
+    message = command(query, "-b", address, code=1, cwd=temporary)
+    assert "CONCOORD_SQL_MEMORY=" in message
+    assert "SET " not in message
 
 
 def test_missing_duckdb_is_explained(db, address: str, tmp_path: Path, monkeypatch) -> None:
@@ -352,6 +392,31 @@ def test_file_is_private_and_replaced_only_by_a_whole_result(address: str, tmp_p
     assert (tmp_path / "a.csv").read_text() == '"a","b","c"\n1,,""\n'
     for words in ["-o", "a.txt"], ["-o", "a.parquet", "--csv"], ["--exact-texts"]:
         command(TOTAL, *words, "-b", address, code=2, cwd=tmp_path)
+
+
+def test_null_in_a_single_column_is_a_row_of_csv(address: str) -> None:
+    text = command("SELECT unnest([1, NULL]) AS a", "--csv", "-b", address)
+    assert list(csv.reader(io.StringIO(text))) == [["a"], ["1"], [""]]
+
+
+def test_parquet_keeps_nested_sums_and_durations(address: str, tmp_path: Path) -> None:
+    file = tmp_path / "exact.parquet"
+    query = """
+        SELECT [n, NULL], {'a"': {'n': n}, 'b': NULL::STRUCT(n HUGEINT)}, MAP {n: [d]}, (d, 'a'), d,
+            TIMETZ '10:00:00+02'
+        FROM (SELECT 9007199254740993::HUGEINT AS n, -INTERVAL '1999 microseconds' AS d)
+    """
+    command(query, "-o", file, "-b", address)
+    n = 2**53 + 1
+    with duckdb.connect(config={"autoinstall_known_extensions": False}) as reader:
+        assert reader.read_parquet(str(file)).fetchone() == (
+            [n, None],
+            {'a"': {"n": n}, "b": None},
+            {n: [-1999]},
+            {"element1": -1999, "element2": "a"},
+            -1999,
+            "10:00:00+02",
+        )
 
 
 def test_rows_are_streamed_and_their_reader_may_leave_early(address: str) -> None:

@@ -1,4 +1,4 @@
-"""Stores random values of all kinds, and compares what SQL returns with a model of the rules."""
+"""Stores random values of all kinds, and checks that SQL returns each one unchanged."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ import collections
 import datetime as dt
 import decimal
 import enum
+import http
 import ipaddress
+import itertools
 import json
 import math
 import random
@@ -14,10 +16,12 @@ import re
 import subprocess
 import uuid
 from decimal import Decimal
+from fractions import Fraction
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Any
 from zoneinfo import ZoneInfo
 
+import duckdb
 import numpy as np
 import pytest
 from queried import Box, Color, Crate, Pair, Parcel, Sealed, Shelf, Size, Stamped
@@ -32,8 +36,8 @@ if TYPE_CHECKING:
     Maker = Callable[[], Any]
 
 COLUMNS, ROWS = 150, 4
+MIXED = "mixed"
 STRUCTS = Box, Sealed, Pair, Crate, Parcel
-LISTS = list, tuple, set, frozenset, collections.deque
 TEXTS = str, PurePosixPath, ipaddress.IPv4Address, ipaddress.IPv6Network
 ZONES = [ZoneInfo(it) for it in ("Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "UTC")]
 
@@ -118,7 +122,11 @@ class Values(random.Random):
             lambda: [left() for _ in size()],
             lambda: self.choice([tuple, collections.deque])(left() for _ in size()),
             lambda: self.choice([set, frozenset])(self.randint(0, 99) for _ in size()),
-            lambda: {self.choice(["a", "1", 1]): left() for _ in size()},
+            lambda: (left(), right()),
+            lambda: {self.choice(["a", "left", "it's"]): left() for _ in size()},
+            lambda: {self.choice(["a", "A", ""]): left() for _ in size()},
+            lambda: {self.choice([1, 2.5, 30]): left() for _ in size()},
+            lambda: {self.choice(["1", 1, None, (1, 2)]): left() for _ in size()},
             *(lambda cls=cls: cls(left=left(), right=right()) for cls in STRUCTS),
         ]
 
@@ -136,125 +144,148 @@ def plain(value: Any) -> Any:
     return value.item() if isinstance(value, np.generic) else value
 
 
-def kind_of(value: Any) -> Any:
-    if type(value) in STRUCTS:
-        return type(value)
-    if type(value) in LISTS:
-        return list
-    if type(value) in (int, float, Decimal):
-        return "number"
-    if isinstance(value, TEXTS):
-        return "VARCHAR"
-    if isinstance(value, dt.datetime | dt.time):
-        name = "TIMESTAMP" if isinstance(value, dt.datetime) else "TIME"
-        return f"{name} WITH TIME ZONE" if value.tzinfo else name
-    names = {bool: "BOOLEAN", dt.date: "DATE", dt.timedelta: "INTERVAL", uuid.UUID: "UUID"}
-    return names.get(type(value), "JSON")
-
-
-def type_of(values: list[Any]) -> Any:
-    """Return the name of a type, a list with the type of the items, or a dict for a struct."""
-    values = [plain(it) for it in values if it is not None]
-    kinds = set(map(kind_of, values))
-    if len(kinds) != 1:
-        return "JSON" if kinds else "NULL"
-    (kind,) = kinds
-    if kind is list:
-        return [type_of([item for it in values for item in it])]
-    if kind in STRUCTS:
-        return {name: type_of([getattr(it, name) for it in values]) for name in ("left", "right")}
-    return type_of_numbers(values) if kind == "number" else kind
-
-
-def type_of_numbers(numbers: list[Any]) -> str:
-    kinds = set(map(type, numbers))
-    if {float, Decimal} <= kinds:
-        return "JSON"
-    if Decimal in kinds:
-        exact = list(map(Decimal, numbers))
-        if not all(it.is_finite() for it in exact):
-            return "VARCHAR"
-        scale = max(0, *(-it.as_tuple().exponent for it in exact))
-        whole = max(0, *(it.adjusted() + 1 if it else 0 for it in exact))
-        return f"DECIMAL(38,{scale})" if whole + scale <= 38 else "VARCHAR"
-    integers = [it for it in numbers if type(it) is int]
-    limits = {"DOUBLE": 2**1023} if float in kinds else {"BIGINT": 2**63, "HUGEINT": 2**127}
-    fitting = (name for name, end in limits.items() if all(-end <= it < end for it in integers))
-    return next(fitting, "VARCHAR")
-
-
-def check_type(found: Any, expected: Any) -> None:
-    if isinstance(expected, list):
-        assert found.id == "list"
-        check_type(found.children[0][1], expected[0])
-    elif isinstance(expected, dict):
-        assert [name for name, _ in found.children] == list(expected)
-        for name, part in found.children:
-            check_type(part, expected[name])
-    else:
-        assert str(found) == ('"NULL"' if expected == "NULL" else expected)
-
-
 def check_value(found: Any, stored: Any, exported: Any, sql_type: Any) -> None:
     stored = plain(stored)
     if stored is None:
         assert found is None
-    elif sql_type == "JSON":
+    elif str(sql_type) == "JSON":
         assert json.loads(found) == exported
-    elif isinstance(sql_type, list):
+    elif sql_type.id in {"list", "tuple"}:
         if isinstance(stored, set | frozenset):
             assert set(exported) == stored
             stored = exported
+        types = itertools.cycle(it for _, it in sql_type.children)
         for parts in zip(found, stored, exported, strict=True):
-            check_value(*parts, sql_type[0])
-    elif isinstance(sql_type, dict):
-        for name, part in sql_type.items():
-            check_value(found[name], getattr(stored, name), exported[name], part)
-    elif sql_type == "DOUBLE" or type(stored) is float:
-        assert repr(float(found)) == repr(float(stored))
-    elif sql_type == "VARCHAR":
+            check_value(*parts, next(types))
+    elif sql_type.id == "struct":
+        check_fields(found, fields_of(stored), exported, dict(sql_type.children))
+    elif sql_type.id == "map":
+        assert list(found) == list(fields_of(stored))
+        for key, value in fields_of(stored).items():
+            check_value(found[key], value, exported[str(key)], sql_type.children[1][1])
+    elif type(stored) is float:
+        assert float(found) == stored
+    elif sql_type.id == "varchar":
+        assert isinstance(stored, TEXTS)
         assert found == str(stored)
-    elif sql_type == "TIMESTAMP WITH TIME ZONE":
+    elif sql_type.id == "timestamp with time zone":
         assert (found, found.utcoffset()) == (stored.astimezone(dt.UTC), dt.timedelta())
     else:
         assert found == stored
 
 
+def fields_of(stored: Any) -> dict:
+    if type(stored) in STRUCTS:
+        return {"left": stored.left, "right": stored.right}
+    return {"args": stored.args} if isinstance(stored, Exception) else stored
+
+
+def check_fields(found: dict, stored: dict, exported: dict, types: dict) -> None:
+    names = {name.removesuffix("_json"): name for name in found if name != "$class"}
+    assert stored.keys() <= names.keys()
+    for field, name in names.items():
+        check_value(found[name], stored.get(field), exported.get(field), types[name])
+
+
 @pytest.mark.long_after(2)
 @pytest.mark.parametrize("seed", range(40))
-def test_each_value_comes_back_as_the_rules_say(db, address: str, seed: int) -> None:
+def test_each_value_comes_back_unchanged(db, address: str, seed: int) -> None:
     values = Values(seed)
     makers = {f"c{number}": values.column() for number in range(COLUMNS)}
     rows = [
         {name: make() for name, make in makers.items() if not number or values.random() < 0.9}
         for number in range(ROWS)
     ]
-    check_table(db, address, rows)
-    # A column that widens to JSON or text makes the command write all rows twice. Also test a table
-    # that is written once.
-    for name in makers:
-        column = [plain(row[name]) for row in rows if row.get(name) is not None]
-        is_uniform = set(map(kind_of, column)) in ({"JSON"}, {"VARCHAR"})
-        if not is_uniform and re.search("JSON|VARCHAR", str(type_of(column))):
-            for row in rows:
-                row.pop(name, None)
+    types = check_table(db, address, rows)
+    # Some types make the command write all rows twice. Also test a table that is written once.
+    written_once = [
+        name
+        for name, it in types.items()
+        if not re.search(r"JSON|\$class|DECIMAL|INT|DOUBLE", str(it))
+    ]
+    rows = [{name: row[name] for name in written_once if name in row} for row in rows]
     check_table(db, address, rows)
 
 
-def check_table(db: concoord.Session, address: str, rows: list[dict]) -> None:
-    """The first row has all attributes."""
+def check_table(db: concoord.Session, address: str, rows: list[dict]) -> dict[str, Any]:
+    """Return the types of the columns."""
     store(db, rows)
     lines = subprocess.check_output([*CONCOORD, "export", "Shelf", "-b", address]).splitlines()
     exported = [json.loads(line)["state"] for line in lines[1:-1]]
+    relation = db.sql("SELECT * EXCLUDE (object_name, times, ring, tree) FROM Shelf")
+    assert [it.removesuffix("_json") for it in relation.columns] == list(rows[0])
+    types = dict(zip(relation.columns, relation.types, strict=True))
+    for found, row, state in zip(relation.fetchall(), rows, exported, strict=True):
+        check_fields(dict(zip(types, found, strict=True)), row, state, types)
+    return types
 
-    relation = db.sql("FROM Shelf")
-    assert relation.columns == ["object_name", *rows[0]]
-    found = relation.fetchall()
-    for at, name in enumerate(rows[0], 1):
-        expected = type_of([row.get(name) for row in rows])
-        check_type(relation.types[at], expected)
-        for result, row, state in zip(found, rows, exported, strict=True):
-            check_value(result[at], row.get(name), state.get(name), expected)
+
+TYPES = [
+    ("BOOLEAN", True, np.False_),
+    ("BIGINT", True, 2**63 - 1, Size.LARGE, http.HTTPStatus.OK, np.int8(1)),
+    ("HUGEINT", 1, 2**63),
+    ("DOUBLE", 2**53, 0.1, math.inf),
+    ("DECIMAL(38,1)", 2**53 + 1, 0.1),
+    ("DECIMAL(38,2)", 3.5, 1, Decimal("8.00")),
+    ("VARCHAR", "a", Color.RED, PurePosixPath("/a")),
+    ("BLOB", b"\\x00\xff"),
+    ("DATE", dt.date(1, 1, 1)),
+    ("TIME", dt.time(1)),
+    ("TIMESTAMP", dt.datetime(2027, 1, 1)),
+    ("TIMESTAMP WITH TIME ZONE", dt.datetime(2027, 1, 1, tzinfo=ZONES[0])),
+    ("INTERVAL", dt.timedelta(-1, 0, 1)),
+    ("UUID", uuid.UUID(int=1)),
+    ("DOUBLE[]", (1, 2.5), [3], {4}),
+    ("TUPLE(VARCHAR, BIGINT)", ("a", 1), ("b", 2)),
+    ("STRUCT(a BIGINT, b VARCHAR)", {"a": 1}, {}, {"b": "c"}),
+    ('STRUCT("left" BIGINT, "right" VARCHAR)', Box(1, "a")),
+    (
+        'STRUCT("left" BIGINT, "right" BIGINT, stamp BIGINT, "$class" VARCHAR)',
+        Sealed(1, 2),
+        Stamped(1, 2, 3),
+    ),
+    ('MAP(VARCHAR, "NULL")', {}),
+    ("MAP(VARCHAR, BIGINT)", {"a": 1}, {"A": 2}),
+    ("MAP(VARCHAR, BIGINT)", {str(it): it for it in range(101)}),
+    ("MAP(BIGINT, VARCHAR)", {}, {1: "a"}),
+    ("JSON", {1: "a"}, {(1, 2): "b"}),
+    ("JSON", 1j),
+    ('"NULL"', None),
+    (MIXED, 0.1, Decimal("0.1")),
+    (MIXED, Decimal(1) / 30000, 10**7),
+    (MIXED, 2**53 + 1, math.inf),
+    (MIXED, 1.0, math.nan),
+    (MIXED, 2**127),
+    (MIXED, Fraction(1, 3)),
+    (MIXED, dt.date(2027, 1, 1), dt.datetime(2027, 1, 1)),
+    (MIXED, ["a", 1]),
+]
+
+
+def test_columns_have_the_documented_types(db, address: str) -> None:
+    rows = [
+        {f"c{at}": values[number % len(values)] for at, (_, *values) in enumerate(TYPES)}
+        for number in range(5)
+    ]
+    types = check_table(db, address, rows)
+    found = [MIXED if name.endswith("_json") else str(it) for name, it in types.items()]
+    assert found == [expected for expected, *_ in TYPES]
+
+
+def test_dicts_with_thousands_of_keys_are_maps(db) -> None:
+    def orders(row: int) -> dict:
+        return {f"{row}-{it}": {"item": "tea", "cents": it} for it in range(300)}
+
+    rows = [{"it": {"owner": "ada", "orders": orders(row)}} for row in range(10)]
+    store(db, [*rows, {"sizes": {str(it): it for it in range(5000)}}])
+    query = "SELECT max(it.orders['7-100'].cents), max(it.owner), max(sizes['4999']) FROM Shelf"
+    assert db.sql(query).fetchall() == [(100, "ada", 4999)]
+
+
+def test_keys_of_dicts_are_read_as_fields_and_as_json(db) -> None:
+    store(db, [{"it": {"theme": "dark", "cents": cents}} for cents in (9, 100, 20)])
+    query = "SELECT it.cents, it->>'theme', it['theme'] FROM Shelf ORDER BY it.cents DESC LIMIT 1"
+    assert db.sql(query).fetchall() == [(100, "dark", "dark")]
 
 
 def test_sums_of_decimals_are_exact(db) -> None:
@@ -289,7 +320,7 @@ def test_names_reach_sql_only_as_identifiers(db) -> None:
     names = ["object_name", "total", "Total", "total_2", "", "\0a", *odd]
     box = Box(1, 2)
     store(db, [{**{name: at for at, name in enumerate(names)}, "box": box}])
-    relation = db.sql("FROM Shelf")
+    relation = db.sql("SELECT * EXCLUDE (times, ring, tree) FROM Shelf")
     renamed = ["object_name_2", "total", "Total_3", "total_2", "_", "_a"]
     assert relation.columns == ["object_name", *renamed, *odd, "box"]
     assert relation.fetchall() == [("0000", *range(len(names)), vars(box))]
@@ -300,12 +331,74 @@ def test_dataclass_that_is_stored_by_position_has_its_fields(db) -> None:
     assert db.sql("SELECT it.* FROM Shelf").fetchall() == [(1, "a", 7)]
 
 
-def test_cycles_and_huge_structs_are_json(db) -> None:
+def test_cycles_are_json_and_structs_have_a_limit(db) -> None:
     db.get(Shelf, "a").entangle()
-    relation = db.sql("""SELECT ring, "$refs", tree FROM Shelf""")
+    relation = db.sql("""SELECT ring_json, "$refs_json", tree FROM Shelf""")
     ((ring, references, _),) = relation.fetchall()
-    assert (ring[0], json.loads(ring[1]), len(references)) == ("1", {"$ref": 0}, 1)
+    assert (json.loads(ring), len(json.loads(references))) == ([1, {"$ref": 0}], 1)
     assert str(relation.types[2]).count("STRUCT") <= 1000
+
+
+def test_mixed_column_fails_only_the_queries_that_use_it(db) -> None:
+    store(db, [{"owner": it, "fine": at} for at, it in enumerate(["kim", 4, "4", None])])
+    for query in (
+        "SELECT owner FROM Shelf",
+        "SELECT count(*) FROM Shelf WHERE owner::TEXT = 'kim'",
+        "SELECT max(owner + 1) FROM Shelf",
+        "SELECT fine FROM Shelf ORDER BY owner",
+        "FROM Shelf ORDER BY 2",
+        "SELECT DISTINCT * FROM Shelf",
+        "SELECT max(COLUMNS(*)) FROM Shelf",
+    ):
+        examples = 'Shelf.owner exactly: str in object "0000", int in object "0001"'
+        with pytest.raises(duckdb.Error, match=examples) as raised:
+            db.sql(query).fetchall()
+    (finder,) = re.findall("odd objects: (.*)", str(raised.value))
+    assert db.sql(finder).project("object_name, owner_odd").fetchall() == [("0001", "int")]
+    everything = db.sql("FROM Shelf WHERE fine < ? ORDER BY fine DESC", [2])
+    assert everything.columns[:3] == ["object_name", "owner_json", "fine"]
+    assert [it[:3] for it in everything.fetchall()] == [("0001", "4", 1), ("0000", '"kim"', 0)]
+    with pytest.raises(duckdb.BinderException):
+        everything.aggregate("max(owner)")
+    assert "owner_json" not in db.sql("SELECT * EXCLUDE (owner) FROM Shelf").columns
+    query = "SELECT sum(fine) FROM Shelf WHERE (owner_json->>'$') = '4'"
+    assert db.sql(query).fetchall() == [(3,)]
+
+
+def test_mixed_field_leaves_the_other_fields_usable(db) -> None:
+    amounts = [1.5, 2, math.nan]
+    store(db, [{"data": {"it's": it, "cents": it, "item": "tea"}} for it in amounts])
+    assert db.sql("SELECT DISTINCT data.item, data->>'item' FROM Shelf").fetchall() == [
+        ("tea",) * 2
+    ]
+    for use, params in ("data.cents", None), ("data->>'cents'", None), ("data->>?", ["cents"]):
+        with pytest.raises(duckdb.Error, match=r'data\.cents .* NaN in object "0002"') as raised:
+            db.sql(f"SELECT max({use}) FROM Shelf", params).fetchall()
+    (finder,) = re.findall("odd objects: (.*)", str(raised.value))
+    found = db.sql(finder).project("object_name, data_odd").fetchall()
+    assert found == [("0002", "cents: NaN, it's: NaN")]
+
+
+def test_overflow_names_the_decimal_column(db) -> None:
+    store(db, [{"total": it} for it in (Decimal(1) / 3, 9 * 10**9, 9 * 10**9)])
+    with pytest.raises(duckdb.Error, match=r"Shelf\.total has 28 digits.*::DECIMAL\(38, 2\)"):
+        db.sql("SELECT sum(total) FROM Shelf").fetchall()
+    rounded = db.sql("SELECT sum(total::DECIMAL(38, 2)) FROM Shelf")
+    assert rounded.fetchall() == [(Decimal("18000000000.33"),)]
+
+
+def test_member_of_an_enum_is_a_parameter(db) -> None:
+    store(db, [{"size": it} for it in Size])
+    query = "SELECT object_name FROM Shelf WHERE size = $one AND size IN $all"
+    assert db.sql(query, {"one": Size.LARGE, "all": list(Size)}).fetchall() == [("0001",)]
+
+
+def test_column_user_is_no_function(db) -> None:
+    store(db, [{"name": "ada"}])
+    with pytest.raises(duckdb.Error, match="has the column user"):
+        db.sql("SELECT user FROM Shelf").fetchall()
+    store(db, [{"user": "ada"}])
+    assert db.sql("SELECT user FROM Shelf").fetchall() == [("ada",)]
 
 
 def test_long_row_is_read_and_too_many_columns_are_refused(db) -> None:

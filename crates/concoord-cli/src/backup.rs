@@ -4,6 +4,7 @@
 pub(crate) mod backup_io;
 pub(crate) mod folder_source;
 pub(crate) mod opened_archive;
+pub(crate) mod scratch_folder;
 pub(crate) mod scratch_store;
 pub(crate) mod source;
 pub(crate) mod transfer;

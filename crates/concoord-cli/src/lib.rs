@@ -26,6 +26,7 @@ mod text;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use backup::scratch_folder;
 use clap::error::ContextValue;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 #[cfg(feature = "dns")]
@@ -161,6 +162,8 @@ enum Command {
     Elect(lock::Elect),
     #[command(hide = true)]
     Supervise(supervise::Options),
+    #[command(hide = true)]
+    CleanScratch(scratch_folder::CleanerOptions),
     /// Write the proxy of a Python class beside its source
     Object(object::Options),
     /// Find code in a Python class that is not deterministic, and state that can't be saved
@@ -301,7 +304,11 @@ fn run(
 ) -> Result<u8, Failure> {
     parse::check_variables()?;
     let own_program = || bench::program(script, python.as_deref());
+    if let Ok(own_program) = own_program() {
+        scratch_folder::OWN_PROGRAM.get_or_init(|| own_program);
+    }
     match program.command {
+        Some(Command::CleanScratch(options)) => scratch_folder::clean(&options),
         Some(Command::Lock(options)) => return lock::lock(&options, &own_program()?),
         Some(Command::Semaphore(options)) => return lock::semaphore(&options, &own_program()?),
         Some(Command::Elect(options)) => return lock::elect(&options, &own_program()?),

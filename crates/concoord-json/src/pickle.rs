@@ -1,11 +1,13 @@
 //! Converts Python's pickles to values that JSON can express. `concoord-pickle` reads them.
 
 mod class_forms;
+mod declarations;
 mod tree;
 
 pub use concoord_pickle::{Id, Pickle};
 
 pub use self::class_forms::ClassForms;
+pub use self::declarations::{COMPUTED_DEFAULT, Declared};
 pub use self::tree::Tree;
 
 #[cfg(test)]

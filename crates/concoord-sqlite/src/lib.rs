@@ -19,6 +19,7 @@ mod file;
 mod mark;
 mod page_gaps;
 mod records;
+mod scratch;
 mod trash;
 mod vfs;
 mod view;
@@ -35,6 +36,7 @@ use self::database::Database;
 use self::error::Failure;
 pub use self::error::NO_SPACE;
 use self::file::Kind;
+pub use self::scratch::Scratch;
 use self::view::View;
 use self::writer::Writer;
 

@@ -540,7 +540,8 @@ class Session:
 
         Each class is a table, and each attribute is a column. The query runs on this host, in
         DuckDB, which `pip install 'concoord-rs[sql]'` installs. The program needs a folder or the
-        cluster key.
+        cluster key. A query fails if it uses a column whose values have no common type, such as
+        texts and numbers. The error shows a query that finds the odd objects.
 
         Args:
             query: The query.

@@ -223,7 +223,7 @@ class Host:
         needs_renewal = sources is not None and (
             bool(ready_made_files.changed_in(files))
             or any(map(version5_indexes.awaits_rebuild, indexes))
-            or self._lacks_package_outlines(files)
+            or self._lacks_outlines(files)
         )
         return Loaded(interfaces, fingerprint, files, warnings, platform, needs_renewal)
 
@@ -244,10 +244,14 @@ class Host:
                 ):
                     build["version"] = builds.with_new_label(version, build)
 
-    def _lacks_package_outlines(self, files: dict[str, bytes]) -> bool:
-        """Return whether a release before 3.0 has installed this code, and it imports a package."""
+    def _lacks_outlines(self, files: dict[str, bytes]) -> bool:
+        """Return whether a release before 3.0 has installed code that has packages or defaults."""
         # Later code may lack the outlines because of their size, which no renewal would change.
-        return code_notes.INDEX_ENTRIES not in files and any(
+        if code_notes.INDEX_ENTRIES in files:
+            return False
+        from concoord._host.migration import outlines  # most workers never need it
+
+        return outlines.has_defaults(self.hosted, files) or any(
             getattr(vars(it).get("__loader__"), "path", None) not in files
             for it in self.hosted.imported.values()
         )

@@ -10,12 +10,15 @@ import os
 import signal
 import socket
 import sys
-from pathlib import Path
-from typing import Any, TextIO
+from typing import TYPE_CHECKING, Any
 
+from concoord._client.sql.copied_tables import CopiedTables
 from concoord._client.sql.installation import require_duckdb
 from concoord._tools.terminal import complain
 from concoord.exception import RefusedError
+
+if TYPE_CHECKING:
+    from duckdb import DuckDBPyConnection, DuckDBPyRelation
 
 _EXIT_REPORTED = 3
 """Tells the command that an error was printed. The command then exits with 1."""
@@ -34,8 +37,8 @@ def main() -> int:
     import duckdb
 
     try:
-        with socket.socket(fileno=0) as end, end.makefile("rw", encoding="utf-8") as command:
-            _run(json.loads(command.readline()), command)
+        with socket.socket(fileno=0) as command, command.makefile("rb") as lines:
+            _run(json.loads(lines.readline()), command)
     except RefusedError as error:
         complain("concoord", error)
         return _EXIT_REFUSED
@@ -43,34 +46,43 @@ def main() -> int:
         # The reader has enough, as `head` does. Python would try to flush again when it exits.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     except (duckdb.Error, OSError, ValueError) as error:
-        complain("concoord", error)
+        # DuckDB indents its lists with tabs, which would be escaped.
+        complain("concoord", str(error).replace("\t", " "))
         return _EXIT_REPORTED
     return 0
 
 
-def _run(task: dict[str, Any], command: TextIO) -> None:
+def _run(task: dict[str, Any], command: socket.socket) -> None:
     from concoord._client.sql import engine
+
+    def copy_tables(text: str) -> CopiedTables:
+        command.sendall(f"{json.dumps(text)}\n".encode())
+        copy = CopiedTables()
+        while not copy.is_complete:
+            if not copy.receive(command):
+                # The command was killed.
+                sys.exit(_EXIT_REPORTED)
+        return copy
+
+    connection = engine.connect()
+    tables = engine.copy_for(connection, task["query"], copy_tables)
+    with engine.running(connection, tables, task["query"]) as relation:
+        _write(task, connection, relation)
+
+
+def _write(
+    task: dict[str, Any], connection: DuckDBPyConnection, relation: DuckDBPyRelation
+) -> None:
     from concoord._tools import sql_formats
 
-    def copy_tables(text: str) -> None:
-        command.write(f"{json.dumps(text)}\n")
-        command.flush()
-        if not command.readline():
-            # The command was killed.
-            sys.exit(_EXIT_REPORTED)
-
-    folder = Path(task["folder"])
-    connection = engine.connect(folder)
-    relation = engine.run(connection, folder, copy_tables, task["query"])
     if task["format"] == "parquet":
-        sql_formats.write_parquet(relation, task["result"])
+        sql_formats.write_parquet(relation, f"/dev/fd/{sys.stdout.fileno()}")
         return
     if task["format"] == "table":
         sql_formats.print_table(connection, relation)
         sys.stdout.flush()
         return
-    target = task["result"] or os.dup(sys.stdout.fileno())
-    with open(target, "w", encoding="utf-8", newline="") as file:  # noqa: PTH123 - it may be a descriptor
+    with os.fdopen(os.dup(sys.stdout.fileno()), "w", encoding="utf-8", newline="") as file:
         if task["format"] == "csv":
             sql_formats.write_csv(connection, relation, file, exact_texts=task["exact_texts"])
         else:

@@ -6,6 +6,7 @@ All formats take the rows in pieces, so a result need not fit into memory.
 from __future__ import annotations
 
 import base64
+import csv
 import datetime
 import itertools
 import json
@@ -14,6 +15,7 @@ import re
 import unicodedata
 from typing import TYPE_CHECKING, Any, TextIO
 
+from concoord._client.sql.statements import quoted
 from concoord._tools.terminal import one_line, write
 
 if TYPE_CHECKING:
@@ -31,6 +33,25 @@ _NUMERIC = re.compile(r"u?(tiny|small|big|huge)int|u?integer|float|double|decima
 
 _FORMULA = re.compile(r"[\t\r\n]|\s*[-=+@\uff1d\uff0b\uff0d\uff20]")
 """How a text begins that a spreadsheet may run as a formula. The last four signs are wide forms."""
+
+_FOR_PARQUET = {
+    # DuckDB would write a rounded double. Each sum of integers has one of these types.
+    "hugeint": "{}::DECIMAL(38,0)",
+    "uhugeint": "{}::DECIMAL(38,0)",
+    # Parquet's intervals have no sign and no microseconds, and its times have no offset.
+    "interval": "epoch_us({})",
+    "time with time zone": "{}::VARCHAR",
+}
+"""The expression that converts a value of each type that Parquet would change."""
+
+
+class _Unquoted(str):
+    """A text that the module `csv` takes for a number, and so writes without quotes."""
+
+    __slots__ = ()
+
+    def __float__(self) -> float:
+        return float(str(self))
 
 
 def print_table(connection: DuckDBPyConnection, relation: DuckDBPyRelation) -> None:
@@ -52,22 +73,24 @@ def print_table(connection: DuckDBPyConnection, relation: DuckDBPyRelation) -> N
 def write_csv(
     connection: DuckDBPyConnection, relation: DuckDBPyRelation, file: TextIO, *, exact_texts: bool
 ) -> None:
-    """Write CSV with a header. All values but numbers are in quotes, and NULL is an empty field."""
+    """Write CSV with a header. All values but numbers are in quotes, and NULL is an empty field.
+
+    In a single column, NULL is `""`, since readers skip an empty line.
+    """
     is_terminal = file.isatty()
 
     def field(text: str | None, is_numeric: bool = False) -> str:
         if text is None or is_numeric:
-            return text or ""
+            return _Unquoted(text or "")
         if not exact_texts and _FORMULA.match(text):
             text = f"'{text}"
-        if is_terminal:
-            text = one_line(text)
-        return '"' + text.replace('"', '""') + '"'
+        return one_line(text) if is_terminal else text
 
     are_numeric = _numeric_columns(relation)
-    file.write(",".join(map(field, relation.columns)) + "\n")
     rows = _rows(connection, _as_texts(relation))
-    file.writelines(",".join(map(field, row, are_numeric)) + "\n" for row in rows)
+    writer = csv.writer(file, quoting=csv.QUOTE_NONNUMERIC, lineterminator="\n")
+    writer.writerow(map(field, relation.columns))
+    writer.writerows(map(field, row, are_numeric) for row in rows)
 
 
 def write_json(connection: DuckDBPyConnection, relation: DuckDBPyRelation, file: TextIO) -> None:
@@ -83,15 +106,45 @@ def write_json(connection: DuckDBPyConnection, relation: DuckDBPyRelation, file:
 
 
 def write_parquet(relation: DuckDBPyRelation, path: str) -> None:
-    """Write a Parquet file."""
-    columns = []
-    for at, name in enumerate(_distinct(relation.columns)):
-        # The sum of integers is a HUGEINT, which DuckDB would write as a rounded double.
-        is_huge = relation.types[at].id in {"hugeint", "uhugeint"}
-        value = f"#{at + 1}::DECIMAL(38,0)" if is_huge else f"#{at + 1}"
-        quoted = name.replace('"', '""')
-        columns.append(f'{value} AS "{quoted}"')
-    relation.project(", ".join(columns)).write_parquet(path)
+    """Write a Parquet file. A duration becomes its microseconds."""
+    columns = [
+        f"{_for_parquet(f'#{at + 1}', relation.types[at])} AS {quoted(name)}"
+        for at, name in enumerate(_distinct(relation.columns))
+    ]
+    relation.project(", ".join(columns)).write_parquet(path, use_tmp_file=False)
+
+
+def _for_parquet(value: str, sql_type: DuckDBPyType, depth: int = 0) -> str:
+    """Return an expression that gives each part of a value a type that Parquet keeps exactly."""
+    if not _needs_conversion(sql_type):
+        return value
+    if sql_type.id in _FOR_PARQUET:
+        return _FOR_PARQUET[sql_type.id].format(value)
+    item = f"item{depth}"
+    parts = _parts(sql_type)
+    if sql_type.id in {"list", "array"}:
+        converted = _for_parquet(item, parts[0][1], depth + 1)
+        return f"list_transform({value}, lambda {item}: {converted})"
+    if sql_type.id == "map":
+        pair = ", ".join(_for_parquet(f"{item}.{name}", it, depth + 1) for name, it in parts)
+        entries = f"list_transform(map_entries({value}), lambda {item}: ({pair}))"
+        return f"map_from_entries({entries})"
+    fields = []
+    for at, (name, part) in enumerate(parts, 1):
+        field = _for_parquet(f"struct_extract_at({value}, {at})", part, depth)
+        fields.append(f"{quoted(name or f'element{at}')} := {field}")
+    return f"CASE WHEN {value} IS NOT NULL THEN struct_pack({', '.join(fields)}) END"
+
+
+def _needs_conversion(sql_type: DuckDBPyType) -> bool:
+    return sql_type.id in _FOR_PARQUET or any(_needs_conversion(it) for _, it in _parts(sql_type))
+
+
+def _parts(sql_type: DuckDBPyType) -> list[tuple[str, Any]]:
+    """Return the names and types of the parts of a nested type."""
+    if sql_type.id in {"list", "array"}:
+        return sql_type.children[:1]
+    return sql_type.children if sql_type.id in {"struct", "tuple", "map"} else []
 
 
 def _rows(connection: DuckDBPyConnection, relation: DuckDBPyRelation) -> Iterator[Sequence[Any]]:

@@ -1,21 +1,22 @@
 //! Where a backup is written to and read from: a file, a pipe, a device, or `-`.
 
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io::{self, IsTerminal, Read, Seek, Write};
-use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use concoord_auth::Signature;
 use concoord_core::format::snapshot_file;
-use concoord_os::{Destination, folder_of};
+use concoord_os::{Destination, OPEN_FILES_FOLDER, folder_of};
+use rustix::fs::{AtFlags, CWD, linkat};
 use tempfile::NamedTempFile;
 
 /// The output of `snapshot save` and `export`.
 pub(crate) enum BackupOutput {
-    /// A regular file. Its replacement is created with the first bytes, so that an interrupted wait
-    /// for the cluster leaves nothing behind. It is deleted unless it is finished.
-    File { path: PathBuf, unfinished: Option<NamedTempFile> },
+    /// A regular file. Its replacement has no name until it is finished, so that a command that is
+    /// killed leaves nothing behind.
+    File { path: PathBuf, unfinished: Option<File> },
     /// Anything else is written in place. A pipe gets a backup through a temporary file, since the
     /// replica can't wait for a slow reader.
     Stream { stream: File, spool: Option<File> },
@@ -55,9 +56,7 @@ impl BackupOutput {
     pub(crate) fn finish(self) -> io::Result<()> {
         match self {
             Self::File { path, unfinished } => {
-                let whole = unfinished.expect("a backup is never empty");
-                whole.as_file().sync_all()?;
-                whole.persist(&path)?;
+                give_name(unfinished.expect("a backup is never empty"), &path)?;
                 File::open(folder_of(&path))?.sync_all()
             }
             Self::Stream { stream, .. } if stream.metadata()?.is_file() => stream.sync_all(),
@@ -71,7 +70,7 @@ impl Write for BackupOutput {
         match self {
             Self::File { unfinished: Some(file), .. } => file.write(bytes),
             Self::File { path, unfinished } => {
-                unfinished.insert(NamedTempFile::new_in(folder_of(path))?).write(bytes)
+                unfinished.insert(tempfile::tempfile_in(folder_of(path))?).write(bytes)
             }
             Self::Stream { stream, spool } => {
                 if let Some(Ok(written)) = spool.as_mut().map(|spool| spool.write(bytes)) {
@@ -87,6 +86,23 @@ impl Write for BackupOutput {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Persists a file without a name, and lets it replace `path` in one step.
+fn give_name(mut file: File, path: &Path) -> io::Result<()> {
+    file.set_permissions(Permissions::from_mode(0o600))?;
+    let open = Path::new(OPEN_FILES_FOLDER).join(file.as_raw_fd().to_string());
+    file.sync_all()?;
+    let link = |name: &Path| Ok(linkat(CWD, &open, CWD, name, AtFlags::SYMLINK_FOLLOW)?);
+    if let Ok(linked) = tempfile::Builder::new().make_in(folder_of(path), link) {
+        return Ok(linked.persist(path)?);
+    }
+    // Only Linux can link such a file, and not on all file systems.
+    let mut copy = NamedTempFile::new_in(folder_of(path))?;
+    file.rewind()?;
+    io::copy(&mut file, &mut copy)?;
+    copy.as_file().sync_all()?;
+    Ok(copy.persist(path).map(drop)?)
 }
 
 fn pass_on(spool: Option<File>, stream: &mut File) -> io::Result<()> {

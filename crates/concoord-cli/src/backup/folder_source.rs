@@ -8,7 +8,7 @@ use concoord_server::date::wall_ms;
 use concoord_server::storage::closed_folder::{ClosedFolder, FolderData};
 use concoord_server::storage::{WrittenBackup, shell_word, write_backup};
 
-use crate::backup::scratch_store::ScratchFolder;
+use crate::backup::scratch_folder::ScratchFolder;
 use crate::backup::transfer::not_written;
 use crate::exit::{Exit, Failure};
 use crate::output::note;
@@ -25,10 +25,9 @@ pub(crate) struct FolderOptions {
     if_at_rest: bool,
 }
 
-/// A temporary copy of a closed folder.
+/// A temporary copy of a closed folder. Its files are open, and no longer have names.
 pub(crate) struct FolderCopy {
     pub(crate) data: FolderData,
-    _scratch: ScratchFolder,
 }
 
 impl FolderCopy {
@@ -39,7 +38,7 @@ impl FolderCopy {
         let data = folder.read(scratch.path()).map_err(|error| {
             Failure::new(if error.is_damage() { Exit::Storage } else { Exit::Failed }, error)
         })?;
-        Ok(data.map(|data| Self { data, _scratch: scratch }))
+        Ok(data.map(|data| Self { data }))
     }
 
     /// Copies the folder at `path` in order to read its last checkpoint. Fails if the folder is open,

@@ -17,7 +17,7 @@ use concoord_server::date::{timestamp, wall_ms};
 use concoord_server::observe::escape;
 use concoord_store::Store;
 
-use crate::backup::scratch_store::{ScratchStore, no_room};
+use crate::backup::scratch_store::{no_room, scratch_store};
 use crate::backup::transfer::{BUFFER_BYTES, progress};
 use crate::exit::{Exit, Failure};
 use crate::options::archive::location;
@@ -103,9 +103,9 @@ impl Opened {
             point.index
         ));
         let (scratch, bar) =
-            (ScratchStore::new()?, progress(chain.path_to(point).iter().map(|it| it.bytes).sum()));
+            (scratch_store()?, progress(chain.path_to(point).iter().map(|it| it.bytes).sum()));
         let Restored { metadata, term, state, tables, signer } =
-            match self.reader(&scratch.store, &|it| bar.inc(it)).restore(chain, point) {
+            match self.reader(&scratch, &|it| bar.inc(it)).restore(chain, point) {
                 Ok(restored) => restored,
                 Err((_, ArchiveError::Store(error))) => return Err(no_room(error)),
                 Err((_, ArchiveError::Files(error))) => return Err(self.unreadable(&error)),
@@ -113,7 +113,7 @@ impl Opened {
             };
         bar.reset();
         bar.set_length(tables.values().map(|table| table.summary().bytes).sum());
-        let content = Content::Tables(scratch.store.view(tables).map_err(no_room)?);
+        let content = Content::Tables(scratch.view(tables).map_err(no_room)?);
         let snapshot = Snapshot { index: point.index, term, state, content };
         let mut file =
             BufWriter::with_capacity(BUFFER_BYTES, tempfile::tempfile().map_err(no_room)?);

@@ -7,7 +7,7 @@ use concoord_protocol::quota::Size;
 use serde_json::{Value as Json, json};
 
 use crate::backup::opened_archive::{Opened, time_of};
-use crate::backup::scratch_store::{ScratchStore, no_room};
+use crate::backup::scratch_store::{no_room, scratch_store};
 use crate::exit::{EXIT_CODES, Failure};
 use crate::options::cluster::{KeyOption, file_of_removed_keys};
 use crate::output::{grouped, say_result, table};
@@ -130,8 +130,8 @@ fn verify(archive: &Opened, as_json: bool) -> Result<(), Failure> {
         }
         let (Some(&first), Some(&last)) = (complete.first(), complete.last()) else { continue };
         let (scratch, advance, path) =
-            (ScratchStore::new()?, |bytes| progress.inc(bytes), chain.path_to(last));
-        let reader = archive.reader(&scratch.store, &advance);
+            (scratch_store()?, |bytes| progress.inc(bytes), chain.path_to(last));
+        let reader = archive.reader(&scratch, &advance);
         // A point has no successor if its upload seemed to fail.
         let ends = complete
             .iter()

@@ -2,23 +2,28 @@
 //!
 //! 1. [`origin`] gets the records of the classes that the query [names](names), all from one moment.
 //! 2. [`tables`] reads these records with the reader of `concoord export`. It finds the
-//!    [type](column_types) of each column, and writes the rows into a private folder. It keeps no row
-//!    in memory.
+//!    [type](column_types) of each column, and writes the rows into [files](row_files) without
+//!    names. It keeps no row in memory.
 //! 3. The [engine], DuckDB in a Python process, runs the query on these files.
 //!
-//! `db.sql` runs this command with `--copy-to` for the first two steps.
+//! `db.sql` runs this command with `--copy` for the first two steps.
 
 mod cells;
 mod column_types;
 mod engine;
+mod final_types;
+mod kinds;
+mod mixtures;
 mod names;
 mod numbers;
 mod origin;
 mod row_files;
+mod row_json;
 mod tables;
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Seek};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
@@ -28,7 +33,7 @@ use self::names::Words;
 use self::origin::{Origin, OriginOptions};
 use self::tables::Tables;
 use crate::backup::backup_io::BackupOutput;
-use crate::backup::scratch_store::ScratchFolder;
+use crate::backup::scratch_store::no_room;
 use crate::backup::transfer::not_written;
 use crate::exit::{EXIT_CODES, Failure};
 use crate::output::{grouped, say_result, titled};
@@ -56,34 +61,30 @@ pub(crate) struct Options {
     /// The Python that has DuckDB
     #[arg(long)]
     python: Option<PathBuf>,
-    /// Only write the tables for the query on standard input into this folder; for `db.sql`
+    /// Only send the tables for the query on standard input to the socket that is standard output;
+    /// for `db.sql`
     #[arg(long, hide = true, conflicts_with = "query")]
-    copy_to: Option<PathBuf>,
+    copy: bool,
 }
 
 /// Returns the exit code.
 pub(crate) fn run(options: &Options, installed: Option<&Path>) -> Result<u8, Failure> {
     let format = options.format()?;
     let origin = Origin::open(&options.origin)?;
-    if let Some(folder) = &options.copy_to {
+    if options.copy {
         let query = io::read_to_string(io::stdin()).map_err(Failure::failed)?;
-        return copy(origin, &query, folder).map(|()| 0);
+        row_files::send(&copy(origin, &query)?, io::stdout().as_fd()).map_err(Failure::failed)?;
+        return Ok(0);
     }
     let Some(query) = &options.query else { return list(origin, options.json).map(|()| 0) };
 
-    let folder = ScratchFolder::new()?;
-    let result = folder.path().join("result");
-    let task = Task {
-        query,
-        format,
-        exact_texts: options.exact_texts,
-        folder: folder.path(),
-        result: options.output.is_some().then_some(result.as_path()),
-    };
+    let result = options.output.as_ref().map(|_| tempfile::tempfile()).transpose();
+    let result = result.map_err(no_room)?;
+    let task = Task { query, format, exact_texts: options.exact_texts };
     let python = python::choose(options.python.as_deref(), installed);
-    let code = Engine::run(&python, &task, |query| copy(origin, query, folder.path()))?;
-    if let (0, Some(output)) = (code, &options.output) {
-        deliver(&result, output).map_err(|error| not_written(output, &error))?;
+    let code = Engine::run(&python, &task, result.as_ref(), |query| copy(origin, query))?;
+    if let (0, Some(result), Some(output)) = (code, result, &options.output) {
+        deliver(result, output).map_err(|error| not_written(output, &error))?;
     }
     Ok(code)
 }
@@ -120,17 +121,16 @@ impl Options {
     }
 }
 
-/// Writes the tables that a query names into a folder.
-fn copy(origin: Origin<'_>, query: &str, folder: &Path) -> Result<(), Failure> {
+/// Returns the files with the tables that a query names.
+fn copy(origin: Origin<'_>, query: &str) -> Result<Vec<File>, Failure> {
     let words = Words::of(query);
-    let saved = origin.read(&words)?;
-    Tables::of(&saved, &words, Some(folder)).map(drop)
+    Tables::copy(&origin.read(&words)?, &words)
 }
 
 /// Prints all tables with their columns.
 fn list(origin: Origin<'_>, as_json: bool) -> Result<(), Failure> {
     let saved = origin.read(&Words::All)?;
-    let tables = Tables::of(&saved, &Words::All, None)?;
+    let tables = Tables::list(&saved)?;
     let mut json = Vec::new();
     let mut rows = Vec::new();
     for (class, table) in tables.wanted() {
@@ -151,8 +151,9 @@ fn list(origin: Origin<'_>, as_json: bool) -> Result<(), Failure> {
 }
 
 /// Copies a result to its place. An existing file is replaced only by a complete one.
-fn deliver(result: &Path, output: &Path) -> io::Result<()> {
+fn deliver(mut result: File, output: &Path) -> io::Result<()> {
     let mut output = BackupOutput::open_for_text(output)?;
-    io::copy(&mut File::open(result)?, &mut output)?;
+    result.rewind()?;
+    io::copy(&mut result, &mut output)?;
     output.finish()
 }

@@ -6,12 +6,36 @@
 
 use std::collections::HashMap;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use concoord_protocol::code::Sources;
 use concoord_protocol::code_notes::{ABSENT_CLASSES, OUTLINES};
 use concoord_protocol::value::Value;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use super::declarations::Declared;
 
 const ENUMS: [&str; 5] = ["Enum", "IntEnum", "StrEnum", "Flag", "IntFlag"];
+
+/// The enums of the standard library that programs store. No outline describes them.
+const STANDARD_ENUMS: [&str; 9] = [
+    "calendar.Day",
+    "calendar.Month",
+    "http.HTTPMethod",
+    "http.HTTPStatus",
+    "re.RegexFlag",
+    "signal.Signals",
+    "socket.AddressFamily",
+    "socket.SocketKind",
+    "ssl.TLSVersion",
+];
+
+/// The note with the outlines of all imported packages.
+const PACKAGE_OUTLINES: &str = "concoord/notes/package_outlines.py";
+
+/// Maximum bytes of the unpacked outlines of packages.
+const PACKAGE_OUTLINES_BYTES_MAX: usize = 256 << 20;
 
 /// Maximum classes around a class.
 const DEPTH_MAX: usize = 3;
@@ -22,6 +46,9 @@ pub struct ClassForms {
     forms: HashMap<String, Option<Form>>,
     /// For each enum, the values of its members by their names. Only outlines have them.
     members: HashMap<String, HashMap<String, Value>>,
+    declared: HashMap<String, Declared>,
+    /// For each class, the values of the attributes that an instance has not assigned.
+    defaults: HashMap<String, Vec<(String, Value)>>,
     /// For each absent class, the forms in the code that has written its records.
     of_absent: HashMap<String, Self>,
 }
@@ -32,12 +59,29 @@ struct AbsentClass {
     /// Release 2.4 has not kept these. The values then keep the form of their pickles.
     #[serde(default)]
     shapes: HashMap<String, Shape>,
+    #[serde(default)]
+    declared: HashMap<String, Declared>,
 }
 
 /// The description of a module. `outlines.py` in the Python package defines it.
 #[derive(Deserialize)]
 struct Outline {
     module: String,
+    shapes: HashMap<String, Shape>,
+    /// Release 2.4 has not stored these.
+    #[serde(default)]
+    declared: HashMap<String, Declared>,
+}
+
+/// The note about all imported packages. `package_outlines.py` in the Python package defines it.
+#[derive(Deserialize)]
+struct PackageOutlines {
+    packed: String,
+}
+
+#[derive(Deserialize)]
+struct UnpackedOutlines {
+    /// Each key has the form `module:Class`.
     shapes: HashMap<String, Shape>,
 }
 
@@ -52,7 +96,8 @@ struct Shape {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Form {
-    Enum,
+    /// The only argument stands for the instance, as for a member of an enum.
+    Value,
     /// The names of the arguments.
     NamedTuple(Vec<String>),
     /// The names of the values in the state.
@@ -74,10 +119,7 @@ impl ClassForms {
             let lines: Vec<_> = lines.filter(is_code).collect();
             all.read(&module.replace('/', "."), &lines, 0);
         }
-        let note = sources.get(ABSENT_CLASSES).and_then(|text| text.strip_prefix(b"# "));
-        let absent: HashMap<String, AbsentClass> =
-            serde_json::from_slice(note.unwrap_or_default()).unwrap_or_default();
-        for (hosted, AbsentClass { shapes }) in absent {
+        for (hosted, AbsentClass { shapes, .. }) in absent_classes(sources) {
             let forms = all.of_absent.entry(hosted).or_default();
             for (class, shape) in shapes {
                 forms.add_shape(class, shape);
@@ -93,18 +135,38 @@ impl ClassForms {
     }
 
     /// Like [`ClassForms::of`], but also reads the [outlines](OUTLINES), which a cluster stores from
-    /// version 5 on. They describe more classes, such as those with bases and those of packages.
+    /// version 5 on. They describe more classes, such as those with bases and those of packages. With
+    /// these forms, an instance also shows the defaults of its class.
     #[must_use]
     pub fn with_outlines(sources: &Sources) -> Self {
         let mut all = Self::of(sources);
+        for (class, shape) in package_shapes(sources).unwrap_or_default() {
+            all.add_shape(class.replace(':', "."), shape);
+        }
+        let mut declarations = HashMap::new();
         for (_, text) in sources.iter().filter(|(path, _)| path.starts_with(OUTLINES)) {
-            let json = text.strip_prefix(b"# ").unwrap_or_default();
-            let Ok(Outline { module, shapes }) = serde_json::from_slice(json) else { continue };
+            let Some(Outline { module, shapes, declared }) = read_note(text) else { continue };
             for (name, shape) in shapes {
                 all.add_shape(format!("{module}.{name}"), shape);
             }
+            declarations
+                .extend(declared.into_iter().map(|(at, it)| (format!("{module}.{at}"), it)));
+        }
+        all.declare(declarations);
+        for (hosted, AbsentClass { declared, .. }) in absent_classes(sources) {
+            all.of_absent.entry(hosted).or_default().declare(declared);
         }
         all
+    }
+
+    /// Returns what a hosted class declares. Only outlines tell that.
+    #[must_use]
+    pub fn declared_by(&self, hosted: &str) -> Option<&Declared> {
+        self.for_records_of(hosted).declared.get(hosted)
+    }
+
+    pub(super) fn defaults(&self, class: &str) -> &[(String, Value)] {
+        self.defaults.get(class).map_or(&[], Vec::as_slice)
     }
 
     pub(super) fn get(&self, class: &str) -> Option<&Form> {
@@ -116,6 +178,17 @@ impl ClassForms {
         self.members.get(class)?.get(name)
     }
 
+    /// Call this after all shapes were added, since a default may be a member of an enum.
+    fn declare(&mut self, declared: HashMap<String, Declared>) {
+        let scalars = declared.iter().filter(|(_, it)| it.is_scalar).map(|(it, _)| it.as_str());
+        for class in scalars.chain(STANDARD_ENUMS) {
+            self.forms.insert(class.into(), Some(Form::Value));
+        }
+        let defaults = declared.iter().map(|(class, it)| (class.clone(), it.read_defaults(self)));
+        self.defaults = defaults.collect();
+        self.declared = declared;
+    }
+
     fn add_shape(&mut self, class: String, Shape { form, names, values }: Shape) {
         let form = match form.as_str() {
             "TUPLE" => Form::NamedTuple(names),
@@ -124,7 +197,7 @@ impl ClassForms {
                 let members = names.into_iter().zip(values);
                 let members = members.filter_map(|(name, repr)| Some((name, literal(&repr)?)));
                 self.members.insert(class.clone(), members.collect());
-                Form::Enum
+                Form::Value
             }
             _ => return,
         };
@@ -148,6 +221,24 @@ impl ClassForms {
     }
 }
 
+fn read_note<T: DeserializeOwned>(text: &[u8]) -> Option<T> {
+    serde_json::from_slice(text.strip_prefix(b"# ")?).ok()
+}
+
+fn absent_classes(sources: &Sources) -> HashMap<String, AbsentClass> {
+    sources.get(ABSENT_CLASSES).and_then(|text| read_note(text)).unwrap_or_default()
+}
+
+fn package_shapes(sources: &Sources) -> Option<HashMap<String, Shape>> {
+    let PackageOutlines { packed } = read_note(sources.get(PACKAGE_OUTLINES)?)?;
+    let packed = STANDARD.decode(packed).ok()?;
+    let json = miniz_oxide::inflate::decompress_to_vec_zlib_with_limit(
+        &packed,
+        PACKAGE_OUTLINES_BYTES_MAX,
+    );
+    serde_json::from_slice(&json.ok()?).ok().map(|it: UnpackedOutlines| it.shapes)
+}
+
 /// Reads the `repr` of a number, or of a text without escapes.
 fn literal(repr: &str) -> Option<Value> {
     if let Some(text) = repr.strip_prefix(['\'', '"']) {
@@ -161,7 +252,7 @@ fn form(decorator: &str, rest: &str, body: &[&str]) -> Option<Form> {
     let (bases, _) = rest.split_once(':')?;
     match bases.trim_end_matches(')').rsplit(['(', ' ', '.', ',']).next()? {
         "NamedTuple" => fields(body).map(Form::NamedTuple),
-        last if ENUMS.contains(&last) => Some(Form::Enum),
+        last if ENUMS.contains(&last) => Some(Form::Value),
         _ => {
             let words = ["dataclass(", "frozen=True", "slots=True"];
             let is_plain = bases.is_empty() && words.iter().all(|word| decorator.contains(word));
@@ -226,7 +317,7 @@ mod tests {
                 dataclass("a"),
             ),
             ("class A(typing.NamedTuple):\n\ta: int\n", Some(Form::NamedTuple(names("a")))),
-            ("class A(str, Enum):\n  a = 'b'\n", Some(Form::Enum)),
+            ("class A(str, Enum):\n  a = 'b'\n", Some(Form::Value)),
             ("class A(B):\n  a: int\n", None),
             ("class A:\n  a: int\n  def __getstate__(self): ...\n", None),
             ("class A:\n  a: int\nclass A:\n  b: int\n", None),

@@ -197,10 +197,10 @@ impl<'a> Tree<'a> {
                 Value::from,
             ),
             Object::Bytes(bytes) | Object::ByteArray(bytes) => Value::Bytes(bytes.to_vec()),
-            Object::Tuple(items)
-            | Object::List(items)
-            | Object::Set(items)
-            | Object::FrozenSet(items) => self.list(items),
+            Object::Tuple(items) => {
+                Value::Tuple(items.iter().map(|item| self.value(*item)).collect())
+            }
+            Object::List(items) | Object::Set(items) | Object::FrozenSet(items) => self.list(items),
             Object::Dict(entries) => self.dict(entries),
             Object::Global(..) | Object::Extension(_) => {
                 self.pickle.global(id).unwrap_or_default().into()
@@ -228,10 +228,18 @@ impl<'a> Tree<'a> {
                 _ => {}
             }
         }
-        let mut all = Vec::new();
+        let mut all = Vec::<(String, Value)>::new();
         let dicts = state.map(|state| self.attribute_dicts(id, state).ok_or(state));
         for [name, value] in dicts.iter().flatten().flatten().flat_map(|it| it.as_chunks().0) {
             all.push((self.pickle.text(*name).unwrap_or_default().into(), self.value(*value)));
+        }
+        // A class with a state of its own may assign any attribute when it is loaded.
+        if !matches!(dicts, Some(Err(_))) {
+            for (name, default) in self.class_forms.defaults(&class) {
+                if all.iter().all(|(assigned, _)| assigned != name) {
+                    all.push((name.clone(), default.clone()));
+                }
+            }
         }
         let others = [
             ("$state", dicts.and_then(Result::err).map(|state| self.value(state))),
@@ -247,7 +255,7 @@ impl<'a> Tree<'a> {
     /// Converts an instance of a class whose source tells more than its pickle.
     fn declared(&mut self, id: Id, class: &str, args: &[Id], instance: &Instance) -> Option<Value> {
         let (names, values) = match (self.class_forms.get(class)?, args, instance.state) {
-            (Form::Enum, [value], None) => return Some(self.value(*value)),
+            (Form::Value, [value], None) => return Some(self.value(*value)),
             (Form::NamedTuple(names), _, None) => (names, args),
             (Form::Dataclass(names), [], Some(state))
                 if matches!(self.pickle.get(state), Object::List(_)) =>

@@ -30,7 +30,6 @@ pub struct FolderData {
     pub tail: LogTail,
     /// The class of the default object.
     pub default_class: String,
-    _copy: Storage,
 }
 
 impl ClosedFolder {
@@ -59,7 +58,7 @@ impl ClosedFolder {
 
     /// Copies the folder into the empty folder `scratch`, and reads the copy. The store can't be read
     /// in place, because opening it completes or undoes its last writes. Returns `None` if the folder
-    /// has no data yet.
+    /// has no data yet. The result keeps its files open, so `scratch` may be deleted at once.
     ///
     /// # Errors
     /// If the folder is damaged, or `scratch` has no room for the copy.
@@ -82,12 +81,12 @@ impl ClosedFolder {
         let default_class = stored_class(scratch).unwrap_or_default();
         let owner = FolderOwner { class: default_class.clone(), witness: false };
         let opened = Storage::open(scratch, owner);
-        let (copy, recovered) = opened.map_err(|error| error.for_folder(&self.path))?;
+        let (_, recovered) = opened.map_err(|error| error.for_folder(&self.path))?;
         let Some(recovered) = recovered else { return Ok(None) };
         let tail = LogTail::of(&recovered).map_err(|error| {
             StorageError::damaged(&self.path, &error.to_string()).for_folder(&self.path)
         })?;
-        Ok(Some(FolderData { checkpoint: recovered.snapshot, tail, default_class, _copy: copy }))
+        Ok(Some(FolderData { checkpoint: recovered.snapshot, tail, default_class }))
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use concoord_sqlite::Sqlite;
+use concoord_sqlite::{Scratch, Sqlite};
 use concoord_store::backend::{Backend, BackendView, Transaction};
 use concoord_store::{
     Changes, Checkpoint, Memory, Reader, Store, StoreError, Table, Versioned, View,
@@ -22,12 +22,14 @@ pub(crate) type State = BTreeMap<String, Records>;
 pub(crate) enum Place {
     Memory,
     Sqlite,
+    Scratch,
 }
 
 impl Place {
     pub(crate) fn backend(self) -> Shared {
         match self {
             Self::Memory => Shared { backend: Arc::new(Memory::default()), _folder: None },
+            Self::Scratch => Shared { backend: Arc::new(Scratch::new().unwrap()), _folder: None },
             Self::Sqlite => {
                 let folder = Folder::new();
                 Shared { backend: Arc::new(folder.backend()), _folder: Some(Arc::new(folder)) }

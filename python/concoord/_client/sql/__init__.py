@@ -1,5 +1,6 @@
 """SQL queries, which DuckDB runs on a copy of the objects. `docs/reference/sql.md` has the rules.
 
-`queries.py` is `db.sql`. It lets the command `concoord sql` write the rows into a private folder
-(`copies.py`). `engine.py` checks the query (`statements.py`), and runs it on those files.
+`queries.py` is `db.sql`. It runs the command `concoord sql` (`copies.py`), which sends files with
+the rows (`copied_tables.py`). `engine.py` checks the query (`statements.py`), runs it on views of
+those files (`views.py`), and explains its errors (`advice.py`).
 """

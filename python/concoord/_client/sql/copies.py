@@ -1,17 +1,17 @@
-"""Copies the tables of a query from the replicas of a session into a private folder."""
+"""Copies the tables of a query from the replicas of a session."""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import selectors
-import shutil
 import signal
+import socket
 import tempfile
 import threading
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from concoord._base.no_fork import no_fork
 from concoord._client.folder.interpreter import python_program
@@ -27,6 +27,7 @@ from concoord.exception import (
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from concoord._client.sql.copied_tables import CopiedTables
     from concoord._concoord import Client
 
 _ERRORS: dict[int, type[ConcoordError]] = {
@@ -44,101 +45,78 @@ _PATIENCE_SECONDS_MAX = 60
 """Limits the timeout, since the session with a folder has none in a terminal."""
 
 
-class PrivateFolder:
-    """A temporary folder that only this user can read. It is deleted even after a kill."""
-
-    def __init__(self) -> None:
-        """Create the folder, and start a shell that deletes it once `lifeline` is closed."""
-        self.path = Path(tempfile.mkdtemp(prefix="concoord-"))
-        self._owner = os.getpid()
-        reader, self.lifeline = os.pipe()
-        """The folder stays for as long as any process has this descriptor open."""
-        command = ["/bin/sh", "-c", 'read -r _; rm -rf -- "$0"', str(self.path)]
-        try:
-            self._cleaner = _spawn(command, os.environ, {0: reader})
-        except BaseException:
-            os.close(self.lifeline)
-            self.path.rmdir()
-            raise
-        finally:
-            os.close(reader)
-
-    def delete(self) -> None:
-        """Delete the folder. A forked child leaves that to its parent."""
-        if os.getpid() == self._owner:
-            shutil.rmtree(self.path, ignore_errors=True)
-            # A forked child may have the pipe open too, so closing it would not end the shell.
-            with contextlib.suppress(BrokenPipeError):
-                os.write(self.lifeline, b"\n")
-            _exit_code(self._cleaner)
-        os.close(self.lifeline)
-
-
 class Copier:
-    """Runs `concoord sql --copy-to` with the addresses and the key of a session."""
+    """Runs `concoord sql --copy` with the addresses and the key of a session."""
 
     def __init__(self, client: Client) -> None:
         """Take the client of the session."""
         self._client = client
         self._is_cancelled = threading.Event()
 
-    def copy(self, folder: PrivateFolder, query: str) -> None:
-        """Write the tables that a query names. If a replica fails, begin again with another one."""
+    def copy(self, into: CopiedTables, query: str) -> CopiedTables:
+        """Copy the tables that a query names. If a replica fails, begin again with another one."""
         patience = min(self._client.timeout, _PATIENCE_SECONDS_MAX)
         deadline = time.monotonic() + patience
         while True:
             if self._client.health()[0] == "closed":
                 raise ClosedError("the session is closed: open a new one for the query")
             try:
-                return self._attempt(folder, query, patience)
+                self._attempt(into, query, patience)
             except _TEMPORARY_ERRORS:
                 if time.monotonic() > deadline or self._is_cancelled.wait(_RETRY_SECONDS):
                     raise
+                into.close()
+            else:
+                return into
 
     def cancel(self) -> None:
         """Make `copy` fail soon. Another thread may call this."""
         self._is_cancelled.set()
 
-    def _attempt(self, folder: PrivateFolder, query: str, patience: float) -> None:
+    def _attempt(self, into: CopiedTables, query: str, patience: float) -> None:
         program = Path(__file__).parents[2] / "__main__.py"
         # The command needs no installed package, so `-S` only makes it start faster.
-        command = [python_program(), "-S", str(program), "sql", f"--copy-to={folder.path}"]
+        command = [python_program(), "-S", str(program), "sql", "--copy"]
         command += [f"--boot={self._bootstrap()}", f"--timeout={patience:f}"]
         if key_file := self._client.key_file():
             command.append(f"--key={key_file}")
         # The variable may have changed since the session has chosen its key file.
         environment = {name: it for name, it in os.environ.items() if name != "CONCOORD_KEY_FILE"}
-        (folder.path / "query").write_bytes(query.encode())
-        # A forked child must not keep this pipe open, since its end shows the end of the command.
+        # A forked child must not keep the other end open, since it shows the end of the command.
         with no_fork:
-            reader, writer = map(PrivateFile, os.pipe())
-        with reader:
-            with writer, (folder.path / "query").open("rb") as text:
-                streams = {0: text.fileno(), 2: writer.descriptor, 3: folder.lifeline}
+            channel, other_end = socket.socketpair()
+            other_end.setblocking(True)
+            output = PrivateFile(other_end.detach())
+        with channel:
+            with output, tempfile.TemporaryFile() as text:
+                text.write(query.encode())
+                text.seek(0)
+                streams = {0: text.fileno(), 1: output.descriptor, 2: output.descriptor}
                 process = _spawn(command, environment, streams)
             try:
-                output = self._read_to_end(reader.descriptor)
+                messages = self._receive_all(channel, into)
             except BaseException:
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(process, signal.SIGKILL)
                 raise
             finally:
                 code = _exit_code(process)
-        if code or not (folder.path / "tables.json").exists():
-            reason = output.decode(errors="replace").strip().removeprefix("concoord: ")
+        if code or not into.is_complete:
+            reason = messages.replace(b"\0", b"").decode(errors="replace").strip()
+            reason = reason.removeprefix("concoord: ")
             error = _ERRORS.get(code, ConcoordError)
             raise error(f"the data for the query was not copied: {reason or 'the copy was killed'}")
 
-    def _read_to_end(self, pipe: int) -> bytes:
-        output = b""
+    def _receive_all(self, channel: socket.socket, into: CopiedTables) -> bytes:
+        messages = b""
         with selectors.DefaultSelector() as selector:
-            selector.register(pipe, selectors.EVENT_READ)
+            selector.register(channel, selectors.EVENT_READ)
             while not self._is_cancelled.is_set():
                 if selector.select(_RETRY_SECONDS):
-                    more = os.read(pipe, 1 << 16)
+                    more = into.receive(channel)
                     if not more:
-                        return output
-                    output += more
+                        return messages
+                    messages += more
         raise ConcoordError("the query was cancelled")
 
     def _bootstrap(self) -> str:
@@ -155,9 +133,7 @@ def _spawn(command: list[str], environment: Mapping[str, str], streams: dict[int
 
     `streams` maps each descriptor of the new process to a descriptor of this process.
     """
-    actions: list[tuple[Any, ...]] = [(os.POSIX_SPAWN_DUP2, it, at) for at, it in streams.items()]
-    unused_outputs = {1, 2} - streams.keys()
-    actions += [(os.POSIX_SPAWN_OPEN, at, os.devnull, os.O_WRONLY, 0) for at in unused_outputs]
+    actions = [(os.POSIX_SPAWN_DUP2, it, at) for at, it in streams.items()]
     # Use `posix_spawn`, because it runs no fork handlers. Under gevent, `subprocess` would.
     return os.posix_spawn(command[0], command, environment, file_actions=actions, setpgroup=0)
 

@@ -1,55 +1,49 @@
 """Runs a query in DuckDB, on the files that the command `concoord sql` has written.
 
 Each table is a view of one file. DuckDB reads that file in pieces whenever the query runs, so no
-table has to fit into memory. `tables.rs` in `concoord-cli` defines the files.
+table has to fit into memory.
 """
 
 from __future__ import annotations
 
-import glob
-import json
+import contextlib
+import enum
 import os
 from typing import TYPE_CHECKING, Any
 
 import duckdb
 
-from concoord._client.sql import statements
+from concoord._client.sql import advice, statements, views
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
+    from collections.abc import Callable, Iterator
 
-_MEMORY_VARIABLE = "CONCOORD_SQL_MEMORY"
+    from concoord._client.sql.copied_tables import CopiedTables, Table
 
-_MEMORY = "512MB"
-"""Beyond this much memory, DuckDB sorts, groups and joins on the disk."""
+_NAMES_OF_USER = "user", "current_user", "session_user", "current_role"
+"""DuckDB takes a missing column with such a name for a function, which returns `'duckdb'`."""
 
-_THREADS_MAX = 4
-"""Each thread of DuckDB needs about a quarter of `_MEMORY` for a large sort or join."""
-
-_BUFFER_BYTES_MIN = 1 << 20
+_AMBIGUOUS_CALL = "Could not choose a best candidate function"
 
 
-def connect(folder: Path) -> duckdb.DuckDBPyConnection:
-    """Return a new database in memory. It keeps its temporary files in a private folder."""
+def connect() -> duckdb.DuckDBPyConnection:
+    """Return a new database in memory."""
     config: dict[str, Any] = {
         # By itself, DuckDB would download an extension for a query that mentions a URL.
         "autoinstall_known_extensions": False,
         "autoload_known_extensions": False,
-        "custom_extension_repository": str(folder / "no-extensions"),
-        "temp_directory": str(folder / "spilled"),
+        "custom_extension_repository": os.devnull,
+        # DuckDB's temporary files have names, so they would remain after a kill.
+        "temp_directory": "",
     }
-    if memory := os.environ.get(_MEMORY_VARIABLE):
+    if memory := os.environ.get(advice.MEMORY_VARIABLE):
         config["memory_limit"] = memory
-    else:
-        config["memory_limit"] = _MEMORY
-        config["threads"] = min(os.cpu_count() or 1, _THREADS_MAX)
     try:
         connection = duckdb.connect(config=config)
     except duckdb.Error as error:
         if not memory:
             raise
-        message = f"{_MEMORY_VARIABLE} must be a size such as 4GB, not {memory!r:.80}"
+        message = f"{advice.MEMORY_VARIABLE} must be a size such as 4GB, not {memory!r:.80}"
         raise ValueError(message) from error
     connection.execute("SET GLOBAL TimeZone = 'UTC'")
     # Otherwise an unknown table would stand for a variable of this module.
@@ -59,14 +53,10 @@ def connect(folder: Path) -> duckdb.DuckDBPyConnection:
     return connection
 
 
-def run(
-    connection: duckdb.DuckDBPyConnection,
-    folder: Path,
-    copy_tables: Callable[[str], None],
-    query: str,
-    params: object = None,
-) -> duckdb.DuckDBPyRelation:
-    """Return the relation of a query. `copy_tables` writes the tables that a text names."""
+def copy_for(
+    connection: duckdb.DuckDBPyConnection, query: str, copy_tables: Callable[[str], CopiedTables]
+) -> list[Table]:
+    """Check a query, and return its tables. `copy_tables` copies the tables that a text names."""
     try:
         statements.check(connection, query)
     except duckdb.ParserException as error:
@@ -74,34 +64,80 @@ def run(
         if not reserved:
             raise
         # This copies no rows, and only finds the names of the classes.
-        copy_tables("")
-        advice = statements.quoting_advice(reserved, _description(folder)["class_tables"])
-        raise duckdb.ParserException(f"{error}{advice}") from None
-    copy_tables(query)
-    for table in _description(folder)["tables"]:
-        _add_table(connection, folder, table)
-    try:
-        return connection.sql(query, params=params)
-    except duckdb.CatalogException as error:
-        if "Table with name" not in str(error):
-            raise
-        advice = "`concoord sql` without a query lists the tables."
-        # DuckDB's further lines suggest tables, but it knows only those that the query names.
-        reason = str(error).partition("\n")[0]
-        raise duckdb.CatalogException(f"{reason}\n{advice}") from None
+        quoting = statements.quoting_advice(reserved, copy_tables("").class_tables())
+        raise duckdb.ParserException(f"{error}{quoting}") from None
+    return copy_tables(query).tables()
 
 
-def _description(folder: Path) -> Any:
-    return json.loads((folder / "tables.json").read_bytes())
+@contextlib.contextmanager
+def running(
+    connection: duckdb.DuckDBPyConnection, tables: list[Table], query: str, params: object = None
+) -> Iterator[duckdb.DuckDBPyRelation]:
+    """Yield the relation of a query, and explain the errors of the block that uses it."""
+    params = _without_enums(params)
+    # A parameter may name a field.
+    text = f"{query} {params!r}" if params is not None else query
+    for name in _NAMES_OF_USER:
+        if views.mentions(query, name):
+            error = f"error('no table of the query has the column {name}')"
+            connection.execute(f'CREATE MACRO "{name}"() AS {error}::VARCHAR')
+    with advice.explaining(tables, text):
+        yield views.show_as_json(_bind(connection, tables, text, query, params), tables, text)
 
 
-def _add_table(connection: duckdb.DuckDBPyConnection, folder: Path, table: Any) -> None:
-    # These two methods quote the names themselves.
-    connection.read_json(
-        glob.escape(str(folder / table["file"])),
-        format="newline_delimited",
-        records="true",
-        columns={column["name"]: column["type"] for column in table["columns"]},
-        maximum_object_size=table["line_bytes_max"] + _BUFFER_BYTES_MIN,
-        hive_partitioning=False,
-    ).create_view(table["name"])
+def _bind(
+    connection: duckdb.DuckDBPyConnection,
+    tables: list[Table],
+    text: str,
+    query: str,
+    params: object,
+) -> duckdb.DuckDBPyRelation:
+    """Return the relation of a query.
+
+    A column without values has the type NULL, which suits nearly any expression. Functions such as
+    `month` need a type, so a column becomes a `TIMESTAMP` if that resolves such a call.
+    """
+
+    def attempt(as_times: set[tuple[str, str]]) -> duckdb.DuckDBPyRelation | duckdb.Error:
+        for table in tables:
+            views.create(connection, table, text, [it for at, it in as_times if at == table.name])
+        try:
+            return connection.sql(query, params=params)
+        except duckdb.BinderException as error:
+            return error
+
+    times: set[tuple[str, str]] = set()
+    result = attempt(times)
+    while isinstance(result, duckdb.Error):
+        if _AMBIGUOUS_CALL not in str(result):
+            raise result
+        for column in sorted(_empty_columns(tables, text) - times):
+            other = attempt({*times, column})
+            is_resolved = not isinstance(other, duckdb.Error)
+            if is_resolved or (_AMBIGUOUS_CALL in str(other) and str(other) != str(result)):
+                times.add(column)
+                result = other
+                break
+        else:
+            raise result
+    return result
+
+
+def _empty_columns(tables: list[Table], text: str) -> set[tuple[str, str]]:
+    return {
+        (table.name, name)
+        for table in tables
+        for name, sql_type in table.columns.items()
+        if sql_type == '"NULL"' and views.mentions(text, name)
+    }
+
+
+def _without_enums(value: Any) -> Any:
+    """Replace each member of an enum by its value, as in the tables."""
+    if isinstance(value, enum.Enum):
+        return _without_enums(value.value)
+    if type(value) in {list, tuple}:
+        return type(value)(map(_without_enums, value))
+    if type(value) is dict:
+        return {key: _without_enums(it) for key, it in value.items()}
+    return value

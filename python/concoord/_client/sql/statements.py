@@ -63,6 +63,11 @@ def quoting_advice(reserved: Collection[str], tables: Collection[str]) -> str:
     return "".join(f'\nSQL reserves the word {it}, so write the table as "{it}".' for it in names)
 
 
+def quoted(name: str) -> str:
+    """Return a name as a quoted identifier."""
+    return '"' + name.replace('"', '""') + '"'
+
+
 def _begins_as_query(tokens: list[str]) -> bool:
     # `EXPLAIN ANALYZE` runs the statement that follows it.
     skipped = {"explain", "analyze", "analyse", "(", ";"}

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Container
 
     from concoord._host.code.installed import IndexDescription, Installed
+    from concoord._host.migration.declarations import Declared
     from concoord._host.migration.shapes import Shape
 
 
@@ -39,6 +40,8 @@ class AbsentClass(NamedTuple):
     packed_sources: str
     shapes: dict[str, Shape] | None = None
     """The classes of that code whose pickles lack names, for exports and SQL."""
+    declared: dict[str, Declared] | None = None
+    """The attributes and defaults of the classes of that code, for SQL."""
 
     def sources(self) -> dict[str, bytes]:
         """Return the source files of the last code that had the class.
@@ -89,7 +92,10 @@ def stored_in(sources: dict[str, bytes]) -> dict[str, AbsentClass]:
 
 def store(sources: dict[str, bytes], classes: dict[str, AbsentClass]) -> None:
     """Add the note about these absent classes to the source files of new code."""
-    note = {name: it._asdict() | {"shapes": it.shapes or {}} for name, it in classes.items()}
+    note = {
+        name: it._asdict() | {"shapes": it.shapes or {}, "declared": it.declared or {}}
+        for name, it in classes.items()
+    }
     code_notes.write(sources, code_notes.ABSENT_CLASSES, note)
 
 
@@ -112,6 +118,11 @@ def describe(installed: Installed, name: str) -> AbsentClass:
             for outline in code_notes.outlines_in(installed.sources)
             for class_name, shape in outline["shapes"].items()
             if shape["form"] not in {"ATTRIBUTES", "MODEL"}
+        },
+        declared={
+            f"{outline['module']}.{class_name}": declared
+            for outline in code_notes.outlines_in(installed.sources)
+            for class_name, declared in outline.get("declared", {}).items()
         },
     )
     indexes = {key: _with_present_parent(it, installed) for key, it in absent.indexes.items()}

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import sys
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import TYPE_CHECKING, Any, NotRequired, TypedDict
 
 from concoord._base import code_notes
 from concoord._base.index import indexes_of
@@ -20,6 +20,7 @@ from concoord._concoord import SOURCE_BYTES_MAX
 from concoord._host.code.fingerprint import is_compared, references, with_own_imports
 from concoord._host.migration import package_outlines
 from concoord._host.migration.checks import lacked_by_class
+from concoord._host.migration.declarations import Declarations, Declared
 from concoord._host.migration.edits import Earlier
 from concoord._host.migration.shapes import Shape, shapes_in
 from concoord._host.runtime.determinism import Apart
@@ -48,6 +49,8 @@ class Outline(TypedDict):
     """The classes by their qualified names."""
     hosted: dict[str, HostedOutline]
     """The hosted classes by their full names."""
+    declared: NotRequired[dict[str, Declared]]
+    """What the user's classes declare, by their qualified names. Release 2.4 lacks this."""
 
 
 def renewed(
@@ -60,21 +63,40 @@ def renewed(
     others = {file: it for file, it in sources.items() if not code_notes.is_outline(file)}
     files = dict(others)
     with Apart():
-        stored = [it for it in list(sys.modules.values()) if _stored_path(it) in sources]
-        own = list(with_own_imports({*classes.modules(), *stored}))
+        own = _own_modules(classes, sources)
         named = {name for module in own for name in references(module)}
         modules = [*own, *(sys.modules[it] for it in named if is_compared(it, sys.modules.get(it)))]
         outlines = {it.__name__: _of_module(it) for it in modules}
+        declarations = Declarations(others, own)
+        for each in own:
+            outlines[each.__name__]["declared"] = declarations.of_module(each)
         for name, hosted in classes.items():
             if not hosted.absent:
-                module = name.rpartition(".")[0]
-                empty = Outline(module=module, shapes={}, hosted={})
-                outlines.setdefault(module, empty)["hosted"][name] = _of_hosted(hosted)
+                module, _, short_name = name.rpartition(".")
+                outline = outlines.setdefault(module, Outline(module=module, shapes={}, hosted={}))
+                described = outline["hosted"][name] = _of_hosted(hosted)
+                assigned = {*described["earlier"]["all_attributes"]}
+                declared = declarations.of_hosted(hosted.cls, assigned)
+                outline.setdefault("declared", {})[short_name] = declared
         for module, outline in outlines.items():
             code_notes.write(files, f"{code_notes.OUTLINES}{module.replace('.', '/')}.py", outline)
         complete = dict(files)
         package_outlines.write(complete, own, classes.imported, builds)
     return next((it for it in (complete, files) if _size(it) <= SOURCE_BYTES_MAX), others)
+
+
+def has_defaults(classes: Classes, sources: dict[str, bytes]) -> bool:
+    """Return whether any class of the loaded code has a default that SQL must know."""
+    with Apart():
+        own = _own_modules(classes, sources)
+        declarations = Declarations(sources, own)
+        described = (it for module in own for it in declarations.of_module(module).values())
+        return any("defaults" in it for it in described)
+
+
+def _own_modules(classes: Classes, sources: dict[str, bytes]) -> list[ModuleType]:
+    stored = [it for it in list(sys.modules.values()) if _stored_path(it) in sources]
+    return list(with_own_imports({*classes.modules(), *stored}))
 
 
 def _size(files: dict[str, bytes]) -> int:

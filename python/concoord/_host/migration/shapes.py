@@ -77,7 +77,7 @@ def form_of(cls: type) -> Form:
 def shapes_in(module: ModuleType) -> list[tuple[type, Shape]]:
     """Return the classes of a module that have a shape."""
     shapes = []
-    for cls in _classes_in(module, module.__name__, ""):
+    for cls in classes_in(module):
         # A class that can't be examined must not stop the code.
         with contextlib.suppress(Exception):
             if (shape := shape_of(cls)) is not None:
@@ -85,8 +85,12 @@ def shapes_in(module: ModuleType) -> list[tuple[type, Shape]]:
     return shapes
 
 
+def classes_in(module: ModuleType) -> Iterator[type]:
+    """Yield the classes that a module defines under their own names, also nested ones."""
+    return _classes_in(module, module.__name__, "")
+
+
 def _classes_in(scope: object, module: str, prefix: str) -> Iterator[type]:
-    """Yield the classes that a module or class defines under their own names, also nested ones."""
     for name, value in list(vars(scope).items()):
         if not issubclass(type(value), type) or getattr(value, "__module__", None) != module:
             continue

@@ -5,11 +5,12 @@ use std::path::Path;
 use concoord_core::format::durable::{Content, Snapshot};
 use concoord_protocol::package_rule::PackageRule;
 use concoord_server::storage::{BackupFile, create_folder};
-use concoord_store::View;
+use concoord_store::{Store, View};
 
 use super::replacement::Replacement;
 use crate::backup::folder_source::{FolderCopy, FolderOptions};
-use crate::backup::scratch_store::{ScratchFolder, ScratchStore, no_room};
+use crate::backup::scratch_folder::ScratchFolder;
+use crate::backup::scratch_store::{no_room, scratch_store};
 use crate::commands::replica::{self, FolderTask};
 use crate::commands::snapshot::restore_options::RestoreOptions;
 use crate::exit::Failure;
@@ -17,7 +18,7 @@ use crate::options::cluster::KeyOption;
 
 pub(super) enum PreparedSource {
     /// The source as it is.
-    Unchanged { snapshot: Snapshot, _store: ScratchStore },
+    Unchanged { snapshot: Snapshot, _store: Store },
     /// A temporary folder into which the source was restored, and the queues that were paused there.
     Converted { copy: Box<FolderCopy>, paused: Vec<String> },
 }
@@ -26,9 +27,9 @@ impl PreparedSource {
     /// Takes a backup that has tables.
     pub(super) fn unchanged(backup: BackupFile) -> Result<Self, Failure> {
         let BackupFile { mut snapshot, tables, .. } = backup;
-        let store = ScratchStore::new()?;
+        let store = scratch_store()?;
         let tables = tables.expect("a backup without tables is converted");
-        snapshot.content = Content::Tables(tables.import(store.store.clone()).map_err(no_room)?);
+        snapshot.content = Content::Tables(tables.import(store.clone()).map_err(no_room)?);
         Ok(Self::Unchanged { snapshot, _store: store })
     }
 

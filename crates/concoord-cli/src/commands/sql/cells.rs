@@ -1,8 +1,10 @@
 //! Tells what a stored value is for SQL: a number, a text, a time, a list, and so on.
 
 use std::borrow::Cow;
+use std::fmt::Write;
 
 use concoord::Value;
+use concoord_json::pickle::COMPUTED_DEFAULT;
 use concoord_json::root_of;
 use concoord_protocol::value::{Instance, InstanceKind, common, zones};
 use jiff::civil::DateTime;
@@ -11,6 +13,8 @@ use jiff::tz::{AmbiguousOffset, TimeZone};
 use super::numbers::Number;
 
 const MICROSECONDS_PER_DAY: i128 = 86_400_000_000;
+
+const UNKNOWN_ZONE: &str = "time in an unsupported zone";
 
 /// The function that pickle calls for a number of numpy, in releases 1 and 2 of numpy.
 const NUMPY_NUMBERS: [&str; 2] = ["numpy.core.multiarray.scalar", "numpy._core.multiarray.scalar"];
@@ -22,7 +26,11 @@ pub(super) enum Cell<'a> {
     /// The SQL type, and the text that DuckDB converts to that type.
     Scalar(&'static str, Cow<'a, str>),
     List(&'a [Value]),
-    Struct(&'a Instance),
+    Tuple(&'a [Value]),
+    Dict(&'a [(Value, Value)]),
+    Instance(&'a Instance),
+    /// A value that SQL would compare otherwise than Python, with the name of its kind.
+    Unfit(&'static str),
     /// A value that only JSON can express.
     Other,
 }
@@ -31,13 +39,15 @@ impl<'a> Cell<'a> {
     pub(super) fn of(value: &'a Value) -> Self {
         match value {
             Value::None => Self::Null,
-            Value::Bool(truth) => Self::boolean(*truth),
+            Value::Bool(truth) => Self::Number(Number::Bool(*truth)),
             Value::Int(int) => Self::Number(Number::Int((*int).into())),
-            Value::BigInt(int) => Self::Number(
-                i128::try_from(int).map_or_else(|_| Number::Huge(value, int.bits()), Number::Int),
-            ),
-            Value::Float(float) => Self::Number(Number::Float(*float)),
+            Value::BigInt(int) => i128::try_from(int)
+                .map_or(Self::Unfit("int above 2**127"), |int| Self::Number(Number::Int(int))),
+            Value::Float(float) => Self::float(*float),
+            Value::Decimal(text) if text.contains("NaN") => Self::Unfit("NaN"),
+            Value::Decimal(text) if text.contains("Inf") => Self::Unfit("infinite Decimal"),
             Value::Decimal(text) => Self::Number(Number::Decimal(text)),
+            Value::Bytes(bytes) => Self::Scalar("BLOB", escaped(bytes).into()),
             Value::Str(text) => Self::Scalar("VARCHAR", text.into()),
             Value::Date(text) => Self::Scalar("DATE", text.into()),
             Value::DateTime(text) => {
@@ -50,7 +60,7 @@ impl<'a> Cell<'a> {
                 None => Self::Scalar("TIME", text.into()),
                 // DuckDB holds only offsets below 16 hours.
                 Some(offset) if offset < "16" => Self::Scalar("TIMETZ", text.into()),
-                Some(_) => Self::Other,
+                Some(_) => Self::Unfit(UNKNOWN_ZONE),
             },
             Value::TimeDelta { days, seconds, microseconds } => {
                 let seconds = i128::from(*days) * 86_400 + i128::from(*seconds);
@@ -62,19 +72,22 @@ impl<'a> Cell<'a> {
             Value::Uuid(bytes) => {
                 Self::Scalar("UUID", format!("{:032x}", u128::from_be_bytes(*bytes)).into())
             }
-            Value::List(items)
-            | Value::Tuple(items)
-            | Value::Set(items)
-            | Value::FrozenSet(items) => Self::List(items),
+            Value::List(items) | Value::Set(items) | Value::FrozenSet(items) => Self::List(items),
+            Value::Tuple(items) => Self::Tuple(items),
+            Value::Map(entries) => Self::Dict(entries),
             Value::Instance(instance) => Self::of_instance(instance).unwrap_or(Self::Other),
-            Value::Bytes(_) | Value::Map(_) | Value::Complex(..) | Value::Exception(_) => {
-                Self::Other
-            }
+            Value::Complex(..) | Value::Exception(_) => Self::Other,
         }
     }
 
-    fn boolean(truth: bool) -> Self {
-        Self::Scalar("BOOLEAN", if truth { "true" } else { "false" }.into())
+    /// Returns the text, if this is one.
+    pub(super) fn text(self) -> Option<&'a str> {
+        if let Self::Scalar("VARCHAR", Cow::Borrowed(text)) = self { Some(text) } else { None }
+    }
+
+    const fn float(float: f64) -> Self {
+        // In DuckDB, NaN equals itself, and is greater than all numbers.
+        if float.is_nan() { Self::Unfit("NaN") } else { Self::Number(Number::Float(float)) }
     }
 
     fn of_instance(instance: &'a Instance) -> Option<Self> {
@@ -85,14 +98,17 @@ impl<'a> Cell<'a> {
             return Some(Self::of(root));
         }
         match instance.name.as_str() {
-            "datetime.datetime" => zoned(instance),
+            "datetime.datetime" => zoned(instance).or(Some(Self::Unfit(UNKNOWN_ZONE))),
             // A time of day in a named zone has no offset.
-            "datetime.time" => None,
+            "datetime.time" => Some(Self::Unfit(UNKNOWN_ZONE)),
+            "fractions.Fraction" => Some(Self::Unfit("Fraction")),
+            "Fraction" if instance.module == "fractions" => Some(Self::Unfit("Fraction")),
+            COMPUTED_DEFAULT => Some(Self::Unfit("default that the class computes")),
             name if NUMPY_NUMBERS.contains(&name) => numpy_number(instance),
             _ if instance.module == common::MODULE => None,
             // The export marks each part that is no attribute with `$`.
             _ if instance.fields.iter().any(|(name, _)| name.starts_with('$')) => None,
-            _ => Some(Self::Struct(instance)),
+            _ => Some(Self::Instance(instance)),
         }
     }
 }
@@ -126,6 +142,15 @@ fn field<'a>(instance: &'a Instance, name: &str) -> Option<&'a Value> {
     instance.fields.iter().find(|(known, _)| known == name).map(|(_, value)| value)
 }
 
+/// Returns bytes as the text of a `BLOB`.
+fn escaped(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len() * 4);
+    for byte in bytes {
+        write!(text, "\\x{byte:02X}").expect("a string takes any text");
+    }
+    text
+}
+
 /// Returns the offset from UTC at the end of a time of day, without its sign.
 fn offset_in(time: &str) -> Option<&str> {
     time.split_once(['+', '-', 'Z']).map(|(_, offset)| offset)
@@ -150,25 +175,25 @@ fn zoned(instance: &Instance) -> Option<Cell<'_>> {
 
 /// Converts a number of numpy. Its pickle has a type, such as `i8`, and the bytes of the number.
 fn numpy_number(instance: &Instance) -> Option<Cell<'_>> {
-    let Value::List(arguments) = field(instance, "$args")? else { return None };
+    let Value::Tuple(arguments) = field(instance, "$args")? else { return None };
     let [Value::Instance(dtype), Value::Bytes(bytes)] = arguments.as_slice() else { return None };
-    let Value::List(description) = field(dtype, "$args")? else { return None };
+    let Value::Tuple(description) = field(dtype, "$args")? else { return None };
     let Value::Str(code) = description.first()? else { return None };
     // The bytes have the order of the replica's processor.
-    let Value::List(state) = field(dtype, "$state")? else { return None };
+    let Value::Tuple(state) = field(dtype, "$state")? else { return None };
     if state.get(1) == Some(&">".into()) || bytes.len() > size_of::<u64>() {
         return None;
     }
     let unsigned = bytes.iter().rfold(0, |number, byte| number << 8 | u64::from(*byte));
     Some(Cell::Number(match code.as_str() {
-        "b1" => return Some(Cell::boolean(unsigned != 0)),
+        "b1" => Number::Bool(unsigned != 0),
         "u1" | "u2" | "u4" | "u8" => Number::Int(unsigned.into()),
         "i1" => Number::Int((unsigned as i8).into()),
         "i2" => Number::Int((unsigned as i16).into()),
         "i4" => Number::Int((unsigned as i32).into()),
         "i8" => Number::Int((unsigned as i64).into()),
-        "f4" => Number::Float(f32::from_bits(unsigned as u32).into()),
-        "f8" => Number::Float(f64::from_bits(unsigned)),
+        "f4" => return Some(Cell::float(f32::from_bits(unsigned as u32).into())),
+        "f8" => return Some(Cell::float(f64::from_bits(unsigned))),
         _ => return None,
     }))
 }

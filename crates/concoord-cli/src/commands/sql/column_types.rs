@@ -1,22 +1,19 @@
-//! Finds the SQL type of a column from all its values, and then writes the values as JSON from which
-//! DuckDB gets exactly that type.
+//! Finds the SQL type of a column from all its values.
 //!
-//! A type only widens while values are added. It begins as [`Type::Null`], and ends as [`Type::Json`]
-//! if the values have nothing else in common. The items of a list and the fields of a struct widen
-//! separately.
-//!
-//! A value can be written as soon as it was added. Most wider types read the same JSON, as a decimal
-//! column reads an integer. [`Fields::finish`] tells whether that holds for all values of a table.
+//! A [`Place`] stands for a column, a field of a struct, the items of a list, and so on. Its type begins
+//! as [`Type::Null`], and only widens while values are added. It ends as [`Type::Mixed`] if the values
+//! have nothing in common. `final_types.rs` completes the types after the last row.
 
-use std::io::{self, Write};
+use std::mem;
 
 use concoord::Value;
-use concoord_json::to_complete_json;
-use serde::Serialize;
+use concoord_protocol::value::Instance;
+use indexmap::IndexMap;
 
 use super::cells::{Cell, attributes};
-use super::names::{as_column, distinct, quoted};
-use super::numbers::{Number, NumberType, Numbers};
+use super::kinds::Kinds;
+use super::names::NAME_COLUMN;
+use super::numbers::Numbers;
 
 /// Maximum columns of a table. Also the maximum fields of all structs in one column.
 pub(super) const FIELDS_MAX: usize = 1000;
@@ -24,236 +21,360 @@ pub(super) const FIELDS_MAX: usize = 1000;
 /// Maximum levels of lists and structs in a column. Deeper values are JSON.
 const DEPTH_MAX: usize = 10;
 
-/// The columns of a table, or the fields of a struct.
-#[derive(Debug, Default)]
-pub(super) struct Fields(Vec<Field>);
+/// A longer tuple is a list.
+const TUPLE_ITEMS_MAX: usize = 20;
 
-/// The name and the type of a column, as DuckDB takes them.
-#[derive(Serialize)]
-pub(super) struct Column {
+/// The columns of a table, or the fields of a struct, by their attributes or keys.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Fields(pub(super) IndexMap<String, Field>);
+
+#[derive(Clone, Debug)]
+pub(super) struct Field {
+    /// The name in SQL. It may change after the last row.
     pub(super) name: String,
-    pub(super) r#type: String,
+    pub(super) place: Place,
+    /// If no SQL type holds the values, they are JSON under this name.
+    pub(super) json_name: Option<String>,
 }
 
-#[derive(Debug)]
-struct Field {
-    attribute: String,
-    /// The name in SQL. [`Fields::finish`] may add a suffix.
-    name: String,
-    r#type: Type,
-    /// For a column, how many fields its structs have got.
-    inner_fields: usize,
+/// Describes all values that are at the same place of their rows.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Place {
+    pub(super) r#type: Type,
+    pub(super) kinds: Kinds,
 }
 
-#[derive(Debug)]
-enum Type {
+#[derive(Clone, Debug, Default)]
+pub(super) enum Type {
     /// All values so far are `None`.
+    #[default]
     Null,
     Number(Numbers),
     Scalar(&'static str),
-    List(Box<Self>),
-    /// Instances of one class.
-    Struct {
-        module: String,
-        class: String,
-        fields: Fields,
+    List(Box<Place>),
+    /// Tuples of one length.
+    Tuple(Vec<Place>),
+    /// Instances, and dicts with texts as keys.
+    Struct(Box<Struct>),
+    Map {
+        keys: Box<Place>,
+        values: Box<Place>,
     },
-    Json {
-        /// Whether earlier values had another type.
-        is_widened: bool,
-    },
+    Json,
+    /// No type of DuckDB holds all values exactly.
+    Mixed,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Struct {
+    pub(super) fields: Fields,
+    pub(super) has_dicts: bool,
+    /// The module and the name of the first class.
+    pub(super) class: Option<(String, String)>,
+    /// Whether the fields alone don't tell the class of an instance, so that it gets a field.
+    pub(super) shows_class: bool,
+}
+
+/// A type without its parts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shape {
+    Null,
+    Number,
+    Scalar(&'static str),
+    List,
+    Tuple(usize),
+    Struct,
+    Map,
+    Json,
+    Mixed,
+}
+
+/// The row whose values are being added.
+struct Row<'a> {
+    object: &'a str,
+    /// Whether the present column has got a field.
+    has_new_field: bool,
 }
 
 impl Fields {
-    /// Adds the values of a row. Returns false if the table would have too many columns.
-    pub(super) fn add_row<'a>(&mut self, row: impl Iterator<Item = (&'a str, &'a Value)>) -> bool {
-        for (at, (attribute, value)) in row.enumerate() {
-            let mut count = self.0.len();
-            let Some(column) = self.find_or_add(attribute, at, &mut count) else { return false };
-            column.r#type.add(value, 0, &mut column.inner_fields);
+    /// Adds the values of a row of that object. Returns false if the table has too many columns.
+    pub(super) fn add_row(&mut self, object: &str, values: &[(&str, &Value)]) -> bool {
+        for (at, (attribute, value)) in values.iter().enumerate() {
+            let mut row = Row { object, has_new_field: false };
+            let place = self.place_of(attribute, at);
+            place.add(value, 0, &mut row);
+            if row.has_new_field {
+                place.limit_fields(FIELDS_MAX);
+            }
+            if self.0.len() > FIELDS_MAX {
+                return false;
+            }
         }
         true
     }
 
-    /// Makes the names and types final. Call this after the last row was added. Returns false if the
-    /// rows that were written so far may not fit them, and so must be written again.
-    pub(super) fn finish(&mut self) -> bool {
-        let names = distinct(self.0.iter().map(|it| it.name.clone()).collect());
-        let mut rows_fit = true;
-        for (field, name) in self.0.iter_mut().zip(names) {
-            rows_fit &= field.name == name;
-            rows_fit &= field.r#type.finish();
-            field.name = name;
-        }
-        rows_fit
-    }
-
-    pub(super) fn columns(&self) -> Vec<Column> {
-        self.0.iter().map(|it| Column { name: it.name.clone(), r#type: it.r#type.sql() }).collect()
-    }
-
-    /// Writes values that were added before, as a JSON object.
-    pub(super) fn write<'a>(
-        &self,
-        values: impl Iterator<Item = (&'a str, &'a Value)>,
-        to: &mut Vec<u8>,
-    ) -> io::Result<()> {
-        to.push(b'{');
-        for (at, (attribute, value)) in values.enumerate() {
-            let field = self.position(attribute, at).and_then(|at| self.0.get(at));
-            let field = field.ok_or_else(changed)?;
-            if at > 0 {
-                to.push(b',');
-            }
-            write_text(&field.name, to)?;
-            to.push(b':');
-            field.r#type.write(value, to)?;
-        }
-        to.push(b'}');
-        Ok(())
+    /// Adds a column without values, unless it exists.
+    pub(super) fn declare(&mut self, attribute: &str) {
+        self.place_of(attribute, 0);
     }
 
     /// Tries the position `expected` first, since most rows have their attributes in the same order.
-    fn position(&self, attribute: &str, expected: usize) -> Option<usize> {
-        if self.0.get(expected).is_some_and(|it| it.attribute == attribute) {
-            return Some(expected);
-        }
-        self.0.iter().position(|it| it.attribute == attribute)
+    pub(super) fn position(&self, attribute: &str, expected: usize) -> Option<usize> {
+        let is_expected = self.0.get_index(expected).is_some_and(|(it, _)| it == attribute);
+        if is_expected { Some(expected) } else { self.0.get_index_of(attribute) }
     }
 
-    /// A new field increases `count`. Returns `None` if that would exceed [`FIELDS_MAX`].
-    fn find_or_add(
-        &mut self,
-        attribute: &str,
-        expected: usize,
-        count: &mut usize,
-    ) -> Option<&mut Field> {
-        if let Some(at) = self.position(attribute, expected) {
-            return self.0.get_mut(at);
-        }
-        if *count >= FIELDS_MAX {
-            return None;
-        }
-        *count += 1;
-        let name = as_column(attribute);
-        self.0.push(Field {
-            attribute: attribute.into(),
-            name,
-            r#type: Type::Null,
-            inner_fields: 0,
+    pub(super) fn places(&self) -> impl Iterator<Item = &Place> {
+        self.0.values().map(|it| &it.place)
+    }
+
+    fn place_of(&mut self, attribute: &str, expected: usize) -> &mut Place {
+        let at = self.position(attribute, expected).unwrap_or_else(|| {
+            let name = if attribute == NAME_COLUMN { "object_name" } else { attribute };
+            let field = Field { name: name.into(), place: Place::default(), json_name: None };
+            self.0.insert_full(attribute.into(), field).0
         });
-        self.0.last_mut()
+        &mut self.0.get_index_mut(at).expect("the field was found or added").1.place
+    }
+}
+
+impl Place {
+    /// Returns a place for the values of all these places.
+    pub(super) fn merged<'a>(places: impl Iterator<Item = &'a Self>) -> Self {
+        let mut all = Self::default();
+        places.for_each(|place| all.merge(place.clone()));
+        all
+    }
+
+    /// Returns the places of the parts of the values, but not of the keys of a map.
+    pub(super) fn parts(&self) -> Vec<&Self> {
+        match &self.r#type {
+            Type::List(items) | Type::Map { values: items, .. } => vec![&**items],
+            Type::Tuple(items) => items.iter().collect(),
+            Type::Struct(it) => it.fields.places().collect(),
+            Type::Null | Type::Number(_) | Type::Scalar(_) | Type::Json | Type::Mixed => Vec::new(),
+        }
+    }
+
+    /// Returns whether no SQL type holds the values of this very place.
+    pub(super) fn is_mixed(&self) -> bool {
+        matches!(&self.r#type, Type::Mixed)
+            || matches!(&self.r#type, Type::Number(numbers) if numbers.sql_type().is_none())
+    }
+
+    /// Returns whether this place or any of its parts is mixed.
+    pub(super) fn has_mixture(&self) -> bool {
+        self.is_mixed() || self.parts().into_iter().any(Self::has_mixture)
+    }
+
+    /// Turns a struct into a map.
+    pub(super) fn make_map(&mut self) {
+        let Type::Struct(it) = &self.r#type else { return };
+        let key_type = if it.fields.0.is_empty() { Type::Null } else { Type::Scalar("VARCHAR") };
+        let keys = Box::new(Self { r#type: key_type, kinds: Kinds::default() });
+        self.r#type = Type::Map { keys, values: Box::new(Self::merged(it.fields.places())) };
+    }
+
+    fn add(&mut self, value: &Value, depth: usize, row: &mut Row<'_>) {
+        let cell = Cell::of(value);
+        self.kinds.add(&cell, row.object);
+        self.widen(Shape::of(&cell, depth));
+        match (&mut self.r#type, cell) {
+            (Type::Number(numbers), Cell::Number(number)) => numbers.add(number),
+            (Type::List(place), Cell::List(items) | Cell::Tuple(items)) => {
+                items.iter().for_each(|item| place.add(item, depth + 1, row));
+            }
+            (Type::Tuple(places), Cell::Tuple(items)) => {
+                row.has_new_field |= self.kinds.is_first();
+                places.iter_mut().zip(items).for_each(|(it, item)| it.add(item, depth + 1, row));
+            }
+            (Type::Struct(it), Cell::Instance(instance)) => it.add_instance(instance, depth, row),
+            (Type::Struct(it), Cell::Dict(entries)) => {
+                it.has_dicts = true;
+                it.add(text_entries(entries), depth, row);
+            }
+            (Type::Map { keys, values }, Cell::Instance(instance)) => {
+                for (_, value) in attributes(instance) {
+                    keys.widen(Shape::Scalar("VARCHAR"));
+                    values.add(value, depth + 1, row);
+                }
+            }
+            (Type::Map { keys, values }, Cell::Dict(entries)) => {
+                for (key, value) in entries {
+                    keys.add_key(key, row);
+                    values.add(value, depth + 1, row);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn add_key(&mut self, key: &Value, row: &mut Row<'_>) {
+        if matches!(Cell::of(key), Cell::Number(_) | Cell::Scalar(..)) {
+            self.add(key, 0, row);
+        } else {
+            self.r#type = Type::Mixed;
+        }
+    }
+
+    /// Lets the type take values of this shape.
+    fn widen(&mut self, shape: Shape) {
+        match (self.r#type.shape(), shape) {
+            (own, _) if own == shape => {}
+            (_, Shape::Null) | (Shape::List, Shape::Tuple(_)) | (Shape::Map, Shape::Struct) => {}
+            (Shape::Null, _) => self.r#type = Type::empty(shape),
+            (Shape::Tuple(_), Shape::Tuple(_) | Shape::List) => {
+                self.r#type = Type::List(Box::new(Self::merged(self.parts().into_iter())));
+            }
+            (Shape::Struct, Shape::Map) => self.make_map(),
+            _ => self.r#type = Type::Mixed,
+        }
+    }
+
+    fn merge(&mut self, mut other: Self) {
+        self.kinds.merge(mem::take(&mut other.kinds));
+        self.widen(other.r#type.shape());
+        other.widen(self.r#type.shape());
+        match (&mut self.r#type, other.r#type) {
+            (Type::Number(ours), Type::Number(theirs)) => ours.merge(&theirs),
+            (Type::List(ours), Type::List(theirs)) => ours.merge(*theirs),
+            (Type::Tuple(ours), Type::Tuple(theirs)) => {
+                ours.iter_mut().zip(theirs).for_each(|(ours, theirs)| ours.merge(theirs));
+            }
+            (Type::Struct(ours), Type::Struct(theirs)) => ours.merge(*theirs),
+            (Type::Map { keys, values }, Type::Map { keys: their_keys, values: their_values }) => {
+                keys.merge(*their_keys);
+                values.merge(*their_values);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the fields of all structs and tuples in this place.
+    fn field_count(&self) -> usize {
+        let parts = self.parts();
+        let has_fields = matches!(self.r#type, Type::Struct(_) | Type::Tuple(_));
+        let own = if has_fields { parts.len() } else { 0 };
+        own + parts.into_iter().map(Self::field_count).sum::<usize>()
+    }
+
+    /// Turns structs into maps, and tuples into lists, until at most `limit` fields remain. It
+    /// prefers the outermost one whose parts have a common type.
+    fn limit_fields(&mut self, limit: usize) {
+        if self.field_count() <= limit {
+            return;
+        }
+        let parts = self.parts();
+        let nested = parts.iter().filter(|it| it.field_count() > 0).count();
+        let left = limit.checked_sub(parts.len());
+        let share = left.filter(|_| Self::merged(parts.into_iter()).has_mixture());
+        match (&mut self.r#type, share.and_then(|it| it.checked_div(nested))) {
+            (Type::List(items) | Type::Map { values: items, .. }, _) => items.limit_fields(limit),
+            (Type::Struct(it), Some(share)) => {
+                it.fields.0.values_mut().for_each(|field| field.place.limit_fields(share));
+            }
+            (Type::Tuple(items), Some(share)) => {
+                items.iter_mut().for_each(|item| item.limit_fields(share));
+            }
+            (r#type, _) => {
+                let shape = if matches!(r#type, Type::Tuple(_)) { Shape::List } else { Shape::Map };
+                self.widen(shape);
+                self.limit_fields(limit);
+            }
+        }
+    }
+}
+
+impl Struct {
+    fn add<'a>(
+        &mut self,
+        values: impl Iterator<Item = (&'a str, &'a Value)>,
+        depth: usize,
+        row: &mut Row<'_>,
+    ) {
+        let count = self.fields.0.len();
+        for (at, (name, value)) in values.enumerate() {
+            self.fields.place_of(name, at).add(value, depth + 1, row);
+        }
+        row.has_new_field |= self.fields.0.len() > count;
+    }
+
+    fn add_instance(&mut self, instance: &Instance, depth: usize, row: &mut Row<'_>) {
+        self.note_class(&instance.module, &instance.name);
+        self.add(attributes(instance), depth, row);
+    }
+
+    fn note_class(&mut self, module: &str, name: &str) {
+        let first = self.class.get_or_insert_with(|| (module.into(), name.into()));
+        self.shows_class |= first.0 != module || first.1 != name;
+    }
+
+    fn merge(&mut self, other: Self) {
+        self.has_dicts |= other.has_dicts;
+        self.shows_class |= other.shows_class;
+        if let Some((module, name)) = &other.class {
+            self.note_class(module, name);
+        }
+        for (at, (name, field)) in other.fields.0.into_iter().enumerate() {
+            self.fields.place_of(&name, at).merge(field.place);
+        }
     }
 }
 
 impl Type {
-    /// Widens the type so that it holds a value. `inner_fields` belongs to the column.
-    fn add(&mut self, value: &Value, depth: usize, inner_fields: &mut usize) {
-        let cell = Cell::of(value);
-        if matches!(self, Self::Null) {
-            *self = Self::narrowest(&cell, depth);
-        }
-        let fits = match (&mut *self, cell) {
-            (Self::Json { .. }, _) | (_, Cell::Null) => true,
-            (Self::Number(numbers), Cell::Number(number)) => numbers.add(number),
-            (Self::Scalar(known), Cell::Scalar(new, _)) => *known == new,
-            (Self::List(item_type), Cell::List(items)) => {
-                items.iter().for_each(|item| item_type.add(item, depth + 1, inner_fields));
-                true
-            }
-            (Self::Struct { module, class, fields }, Cell::Struct(instance))
-                if *module == instance.module && *class == instance.name =>
-            {
-                attributes(instance).enumerate().all(|(at, (attribute, value))| {
-                    let field = fields.find_or_add(attribute, at, inner_fields);
-                    field.map(|it| it.r#type.add(value, depth + 1, inner_fields)).is_some()
-                })
-            }
-            _ => false,
-        };
-        if !fits {
-            *self = Self::Json { is_widened: true };
+    fn empty(shape: Shape) -> Self {
+        match shape {
+            Shape::Null => Self::Null,
+            Shape::Number => Self::Number(Numbers::default()),
+            Shape::Scalar(name) => Self::Scalar(name),
+            Shape::List => Self::List(Box::default()),
+            Shape::Tuple(length) => Self::Tuple(vec![Place::default(); length]),
+            Shape::Struct => Self::Struct(Box::default()),
+            Shape::Map => Self::Map { keys: Box::default(), values: Box::default() },
+            Shape::Json => Self::Json,
+            Shape::Mixed => Self::Mixed,
         }
     }
 
-    /// Returns the first type for values of this kind.
-    fn narrowest(cell: &Cell<'_>, depth: usize) -> Self {
+    const fn shape(&self) -> Shape {
+        match self {
+            Self::Null => Shape::Null,
+            Self::Number(_) => Shape::Number,
+            Self::Scalar(name) => Shape::Scalar(name),
+            Self::List(_) => Shape::List,
+            Self::Tuple(items) => Shape::Tuple(items.len()),
+            Self::Struct(_) => Shape::Struct,
+            Self::Map { .. } => Shape::Map,
+            Self::Json => Shape::Json,
+            Self::Mixed => Shape::Mixed,
+        }
+    }
+}
+
+impl Shape {
+    fn of(cell: &Cell<'_>, depth: usize) -> Self {
         match cell {
             Cell::Null => Self::Null,
-            Cell::Number(_) => Self::Number(Numbers::default()),
+            Cell::Number(_) => Self::Number,
             Cell::Scalar(name, _) => Self::Scalar(name),
-            Cell::List(_) if depth < DEPTH_MAX => Self::List(Box::new(Self::Null)),
-            Cell::Struct(instance) if depth < DEPTH_MAX => Self::Struct {
-                module: instance.module.clone(),
-                class: instance.name.clone(),
-                fields: Fields::default(),
-            },
-            Cell::List(_) | Cell::Struct(_) | Cell::Other => Self::Json { is_widened: false },
-        }
-    }
-
-    /// Does for one type what [`Fields::finish`] does.
-    fn finish(&mut self) -> bool {
-        match self {
-            Self::List(item_type) => item_type.finish(),
-            // A struct needs a field.
-            Self::Struct { fields, .. } if fields.0.is_empty() => {
-                *self = Self::Json { is_widened: true };
-                false
+            Cell::Unfit(_) => Self::Mixed,
+            Cell::Other => Self::Json,
+            _ if depth >= DEPTH_MAX => Self::Json,
+            Cell::Tuple(items) if (2..=TUPLE_ITEMS_MAX).contains(&items.len()) => {
+                Self::Tuple(items.len())
             }
-            Self::Struct { fields, .. } => fields.finish(),
-            Self::Number(numbers) => numbers.sql_type() != NumberType::Text,
-            Self::Json { is_widened } => !*is_widened,
-            Self::Null | Self::Scalar(_) => true,
-        }
-    }
-
-    fn sql(&self) -> String {
-        match self {
-            // Unlike any other type, this one can be compared with all values.
-            Self::Null => quoted("NULL"),
-            Self::Number(numbers) => numbers.sql_type().to_string(),
-            Self::Scalar(name) => (*name).into(),
-            Self::List(item_type) => format!("{}[]", item_type.sql()),
-            Self::Struct { fields, .. } => {
-                let each = |it: &Field| format!("{} {}", quoted(&it.name), it.r#type.sql());
-                format!("STRUCT({})", Vec::from_iter(fields.0.iter().map(each)).join(", "))
+            Cell::List(_) | Cell::Tuple(_) => Self::List,
+            Cell::Dict(entries)
+                if entries.len() > FIELDS_MAX || text_entries(entries).count() < entries.len() =>
+            {
+                Self::Map
             }
-            Self::Json { .. } => "JSON".into(),
-        }
-    }
-
-    fn write(&self, value: &Value, to: &mut Vec<u8>) -> io::Result<()> {
-        match (self, Cell::of(value)) {
-            (_, Cell::Null) => to.write_all(b"null"),
-            (Self::Json { .. }, _) => to.write_all(to_complete_json(value.clone()).as_bytes()),
-            (Self::Number(numbers), Cell::Number(number)) => match (numbers.sql_type(), number) {
-                (NumberType::BigInt, Number::Int(int)) => Ok(serde_json::to_writer(to, &int)?),
-                // DuckDB would read other numbers of JSON as doubles, and so round them.
-                (column, _) => write_text(&number.text(column), to),
-            },
-            (Self::Scalar(_), Cell::Scalar(_, text)) => write_text(&text, to),
-            (Self::List(item_type), Cell::List(items)) => {
-                to.push(b'[');
-                for (at, item) in items.iter().enumerate() {
-                    if at > 0 {
-                        to.push(b',');
-                    }
-                    item_type.write(item, to)?;
-                }
-                to.write_all(b"]")
-            }
-            (Self::Struct { fields, .. }, Cell::Struct(it)) => fields.write(attributes(it), to),
-            _ => Err(changed()),
+            Cell::Dict(_) | Cell::Instance(_) => Self::Struct,
         }
     }
 }
 
-fn write_text(text: &str, to: &mut Vec<u8>) -> io::Result<()> {
-    Ok(serde_json::to_writer(to, text)?)
-}
-
-/// The second pass has found a value that the first one has not seen.
-fn changed() -> io::Error {
-    io::Error::other("the backup has changed while it was read")
+/// Returns the entries of a dict whose keys are texts.
+pub(super) fn text_entries(entries: &[(Value, Value)]) -> impl Iterator<Item = (&str, &Value)> {
+    entries.iter().filter_map(|(key, value)| Some((Cell::of(key).text()?, value)))
 }

@@ -2,18 +2,20 @@
 //!
 //! The standard input of that process is a socket, over which each side sends lines of JSON. The
 //! command sends the [`Task`]. Python checks the query first, so that a mistake is reported before any
-//! data is copied. Python then sends the text whose tables it needs, and the command answers once it
-//! has written them. `_tools/sql_command.py` is the other side.
+//! data is copied. Python then sends the text whose tables it needs, and the command answers with
+//! their files. `_tools/sql_command.py` is the other side.
 
+use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::Child;
+use std::process::{Child, Stdio};
 
 use concoord_server::hosting::python_process;
 use serde::Serialize;
 
+use super::row_files;
 use crate::exit::{Exit, Failure};
 
 /// The format of a result.
@@ -32,21 +34,19 @@ pub(super) struct Task<'a> {
     pub(super) query: &'a str,
     pub(super) format: Format,
     pub(super) exact_texts: bool,
-    /// The private folder for the tables.
-    pub(super) folder: &'a Path,
-    /// The file for the result; `None` for standard output.
-    pub(super) result: Option<&'a Path>,
 }
 
 /// The Python process. Dropping it ends the process.
 pub(super) struct Engine(Child);
 
 impl Engine {
-    /// Runs a task, and returns its exit code. `copy` writes the tables that a text names.
+    /// Runs a task, and returns its exit code. `copy` returns the files of the tables that a text
+    /// names. The `result` goes to that file, or else to standard output.
     pub(super) fn run(
         python: &Path,
         task: &Task<'_>,
-        copy: impl FnOnce(&str) -> Result<(), Failure>,
+        result: Option<&File>,
+        copy: impl FnOnce(&str) -> Result<Vec<File>, Failure>,
     ) -> Result<u8, Failure> {
         let unusable = |what: String| {
             let advice = "name a Python that has the package concoord-rs[sql] with --python";
@@ -54,9 +54,11 @@ impl Engine {
         };
         let task = serde_json::to_string(task).map_err(Failure::failed)?;
         let (mut socket, theirs) = UnixStream::pair().map_err(Failure::failed)?;
+        let result = result.map(File::try_clone).transpose().map_err(Failure::failed)?;
         let started = python_process::command(python)
             .args(python_process::arguments("concoord._tools.sql_command"))
             .stdin(OwnedFd::from(theirs))
+            .stdout(result.map_or_else(Stdio::inherit, Stdio::from))
             .spawn();
         let mut engine = Self(started.map_err(|it| unusable(format!("can't be run ({it})")))?);
 
@@ -65,9 +67,9 @@ impl Engine {
         let mut request = String::new();
         drop(BufReader::new(&socket).read_line(&mut request));
         if let Ok(text) = serde_json::from_str::<String>(&request) {
-            copy(&text)?;
-            drop(writeln!(socket, "true"));
+            drop(row_files::send(&copy(&text)?, socket.as_fd()));
         }
+        drop(socket);
         let status = engine.0.wait().map_err(Failure::failed)?;
         match status.code() {
             Some(0) => Ok(0),

@@ -2,98 +2,141 @@
 
 use std::fmt::{self, Display};
 
-use concoord::Value;
-use concoord_json::to_complete_json;
+pub(super) const FLOAT: &str = "float";
+pub(super) const DECIMAL: &str = "Decimal";
+pub(super) const LONG_INT: &str = "int above 2**53";
+pub(super) const LONG_DECIMAL: &str = "Decimal with many digits";
 
 /// Maximum digits of DuckDB's `DECIMAL`.
 const DIGITS_MAX: u64 = 38;
 
-/// A stored number.
+/// A double holds each integer up to this one.
+const DOUBLE_INT_MAX: u128 = 1 << f64::MANTISSA_DIGITS;
+
+/// A stored number that some column can hold.
 #[derive(Clone, Copy)]
 pub(super) enum Number<'a> {
-    /// An integer that fits into a `HUGEINT`.
+    Bool(bool),
     Int(i128),
-    /// Any larger integer, with its bits.
-    Huge(&'a Value, u64),
+    /// Any float but NaN.
     Float(f64),
-    /// A decimal as Python prints it.
+    /// A finite decimal as Python prints it.
     Decimal(&'a str),
 }
 
 /// What the numbers of a column need so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Numbers {
-    has_floats: bool,
+    has_bools: bool,
+    /// The least and the greatest integer.
+    ints: Option<(i128, i128)>,
+    floats: Option<Floats>,
     has_decimals: bool,
-    /// The most bits of an integer, without its sign.
-    bits: u64,
-    /// The most digits before the point of an integer or a decimal.
-    whole_digits: u64,
-    /// The most digits after the point of a decimal.
+    digits: Digits,
+}
+
+/// Whether floats equal the decimals that Python prints for them, as 3.5 does and 0.1 does not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Floats {
+    Exact,
+    Rounded,
+}
+
+/// The most digits before and after the point.
+#[derive(Clone, Copy, Debug, Default)]
+struct Digits {
+    whole: u64,
     scale: u64,
 }
 
 /// The SQL type of a column of numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NumberType {
+    Boolean,
     BigInt,
     HugeInt,
     Double,
     /// A decimal with this many digits after the point.
     Decimal(u64),
-    /// No numeric type of DuckDB can hold all numbers.
-    Text,
 }
 
 impl Numbers {
-    /// Adds a number. Returns false if the column now mixes decimals and floats, which have no common
-    /// type.
-    pub(super) fn add(&mut self, number: Number<'_>) -> bool {
-        match number {
-            Number::Int(int) => {
-                let magnitude = if int < 0 { !int } else { int };
-                self.bits = self.bits.max((i128::BITS - magnitude.leading_zeros()).into());
-                let digits = int.unsigned_abs().checked_ilog10().map_or(0, |log| log + 1);
-                self.whole_digits = self.whole_digits.max(digits.into());
-            }
-            Number::Huge(_, bits) => {
-                self.bits = self.bits.max(bits);
-                self.whole_digits = u64::MAX;
-            }
-            Number::Float(_) => self.has_floats = true,
-            Number::Decimal(text) => {
-                self.has_decimals = true;
-                let decimal = Decimal::parse(text);
-                let whole_digits = decimal.as_ref().map_or(u64::MAX, Decimal::whole_digits);
-                self.whole_digits = self.whole_digits.max(whole_digits);
-                self.scale = self.scale.max(decimal.as_ref().map_or(0, Decimal::scale));
-            }
+    pub(super) fn add(&mut self, number: Number<'_>) {
+        let mut one = Self::default();
+        // Finding the digits of a float takes long.
+        if self.digits.fit_decimal() {
+            one.digits = number.digits();
         }
-        !(self.has_floats && self.has_decimals)
+        match number {
+            Number::Bool(_) => one.has_bools = true,
+            Number::Int(int) => one.ints = Some((int, int)),
+            Number::Float(float) => {
+                // Each binary digit after the point needs one decimal digit.
+                let scaled = float * 2_f64.powi(one.digits.scale.min(DIGITS_MAX) as i32);
+                let is_exact = scaled.fract() == 0.0;
+                one.floats = Some(if is_exact { Floats::Exact } else { Floats::Rounded });
+            }
+            Number::Decimal(_) => one.has_decimals = true,
+        }
+        self.merge(&one);
     }
 
-    pub(super) const fn sql_type(&self) -> NumberType {
-        let fits_decimal = self.whole_digits.saturating_add(self.scale) <= DIGITS_MAX;
-        match self.bits {
-            _ if self.has_decimals && fits_decimal => NumberType::Decimal(self.scale),
-            _ if self.has_decimals => NumberType::Text,
-            ..1024 if self.has_floats => NumberType::Double,
-            ..64 => NumberType::BigInt,
-            64..128 => NumberType::HugeInt,
-            _ => NumberType::Text,
+    pub(super) fn merge(&mut self, other: &Self) {
+        let ints = self.ints.into_iter().chain(other.ints);
+        self.ints = ints.reduce(|ours, theirs| (ours.0.min(theirs.0), ours.1.max(theirs.1)));
+        self.has_bools |= other.has_bools;
+        self.floats = self.floats.max(other.floats);
+        self.has_decimals |= other.has_decimals;
+        self.digits.whole = self.digits.whole.max(other.digits.whole);
+        self.digits.scale = self.digits.scale.max(other.digits.scale);
+    }
+
+    /// Returns `None` if no type orders and compares all numbers as Python does.
+    pub(super) fn sql_type(&self) -> Option<NumberType> {
+        let decimal = self.digits.fit_decimal().then_some(NumberType::Decimal(self.digits.scale));
+        let (least, greatest) = self.ints.unwrap_or_default();
+        if self.has_decimals {
+            // In Python, 0.1 differs from Decimal("0.1").
+            decimal.filter(|_| self.floats != Some(Floats::Rounded))
+        } else if self.floats.is_some() {
+            // The digits that Python prints keep the order of floats, also among integers.
+            let fits_double = least.unsigned_abs().max(greatest.unsigned_abs()) <= DOUBLE_INT_MAX;
+            if fits_double { Some(NumberType::Double) } else { decimal }
+        } else if self.ints.is_none() {
+            Some(NumberType::Boolean)
+        } else if i64::try_from(least).is_ok() && i64::try_from(greatest).is_ok() {
+            Some(NumberType::BigInt)
+        } else {
+            Some(NumberType::HugeInt)
         }
+    }
+
+    /// Returns whether the final type reads the texts that were written for the earlier types.
+    pub(super) fn were_written_alike(&self) -> bool {
+        match self.sql_type() {
+            Some(NumberType::Boolean) => true,
+            Some(NumberType::Decimal(_)) => !self.has_bools && self.floats.is_none(),
+            Some(NumberType::BigInt | NumberType::HugeInt | NumberType::Double) => !self.has_bools,
+            None => false,
+        }
+    }
+}
+
+impl Digits {
+    const fn fit_decimal(self) -> bool {
+        self.whole.saturating_add(self.scale) <= DIGITS_MAX
     }
 }
 
 impl Display for NumberType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Boolean => f.write_str("BOOLEAN"),
             Self::BigInt => f.write_str("BIGINT"),
             Self::HugeInt => f.write_str("HUGEINT"),
             Self::Double => f.write_str("DOUBLE"),
             // With fewer digits, a product could overflow.
             Self::Decimal(scale) => write!(f, "DECIMAL({DIGITS_MAX},{scale})"),
-            Self::Text => f.write_str("VARCHAR"),
         }
     }
 }
@@ -101,17 +144,54 @@ impl Display for NumberType {
 impl Number<'_> {
     /// Returns the text that DuckDB converts to the number in a column of this type.
     pub(super) fn text(self, column: NumberType) -> String {
-        match self {
-            Self::Int(int) => int.to_string(),
-            // The export writes very long integers as quoted hexadecimal digits.
-            Self::Huge(int, _) => to_complete_json(int.clone()).trim_matches('"').into(),
-            Self::Float(float) => format!("{float:?}"),
-            Self::Decimal(text) if column == NumberType::Text || !text.contains(['E', 'e']) => {
-                text.into()
-            }
-            Self::Decimal(text) => Decimal::parse(text).map_or_else(String::new, |it| it.plain()),
+        match (self, column) {
+            (Self::Bool(truth), NumberType::Boolean) => truth.to_string(),
+            (Self::Bool(truth), _) => u8::from(truth).to_string(),
+            (Self::Int(int), _) => int.to_string(),
+            (Self::Float(float), NumberType::Decimal(_)) => plain_float(float),
+            (Self::Float(float), _) => format!("{float:?}"),
+            (Self::Decimal(text), _) if !text.contains(['E', 'e']) => text.into(),
+            (Self::Decimal(text), _) => Decimal::parse(text).map_or_else(String::new, |it| it.plain()),
         }
     }
+
+    /// Returns the name of the number's kind, for messages.
+    pub(super) fn kind(self) -> &'static str {
+        match self {
+            Self::Bool(_) => "bool",
+            Self::Int(int) if int.unsigned_abs() > DOUBLE_INT_MAX => LONG_INT,
+            Self::Int(_) => "int",
+            Self::Float(_) => FLOAT,
+            Self::Decimal(text) if text.len() as u64 <= DIGITS_MAX / 2 && !text.contains('E') => {
+                DECIMAL
+            }
+            Self::Decimal(_) => {
+                let Digits { whole, scale } = self.digits();
+                if whole.max(scale) > DIGITS_MAX / 2 { LONG_DECIMAL } else { DECIMAL }
+            }
+        }
+    }
+
+    fn digits(self) -> Digits {
+        let of_text = |text: &str| match Decimal::parse(text) {
+            Some(decimal) => Digits { whole: decimal.whole_digits(), scale: decimal.scale() },
+            None => Digits { whole: u64::MAX, scale: 0 },
+        };
+        match self {
+            Self::Bool(truth) => Digits { whole: truth.into(), scale: 0 },
+            Self::Int(int) => {
+                let whole = int.unsigned_abs().checked_ilog10().map_or(0, |log| log + 1);
+                Digits { whole: whole.into(), scale: 0 }
+            }
+            Self::Float(float) => of_text(&plain_float(float)),
+            Self::Decimal(text) => of_text(text),
+        }
+    }
+}
+
+/// Returns all digits of a whole float, and the digits that Python prints for any other float.
+fn plain_float(float: f64) -> String {
+    if float.fract() == 0.0 { format!("{float:.0}") } else { float.to_string() }
 }
 
 /// A finite decimal: `digits` times ten to the power of `exponent`.

@@ -1,44 +1,31 @@
 //! The temporary files that have the rows of the tables, one row in each line.
+//!
+//! The files have no names, so the kernel frees them when their last process ends, however it ends.
+//! Python gets them as descriptors, through a socket.
 
-use std::fs::{self, File};
-use std::io::{self, BufWriter, Write};
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::io::{self, BufWriter, IoSlice, Write};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, BorrowedFd};
+
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
 use crate::backup::transfer::BUFFER_BYTES;
 
-/// The private folder of a copy.
-pub(super) struct RowFolder<'a> {
-    path: &'a Path,
-    files: usize,
-}
-
 pub(super) struct RowFile {
-    /// The name within the folder.
-    pub(super) name: String,
     /// The longest line. DuckDB needs a buffer of this size.
     pub(super) line_bytes_max: usize,
-    path: PathBuf,
     writer: BufWriter<File>,
     /// The line that is being written.
     line: Vec<u8>,
 }
 
-impl<'a> RowFolder<'a> {
-    pub(super) const fn new(path: &'a Path) -> Self {
-        Self { path, files: 0 }
-    }
-
-    /// Creates an empty file. Files are numbered, so that no name of a user becomes a path.
-    pub(super) fn create_file(&mut self) -> io::Result<RowFile> {
-        self.files += 1;
-        let name = format!("{}.jsonl", self.files);
-        let path = self.path.join(&name);
-        let writer = BufWriter::with_capacity(BUFFER_BYTES, File::create(&path)?);
-        Ok(RowFile { name, line_bytes_max: 0, path, writer, line: Vec::new() })
-    }
-}
-
 impl RowFile {
+    pub(super) fn new() -> io::Result<Self> {
+        let writer = BufWriter::with_capacity(BUFFER_BYTES, tempfile::tempfile()?);
+        Ok(Self { line_bytes_max: 0, writer, line: Vec::new() })
+    }
+
     /// Adds the line that `write` creates.
     pub(super) fn add(
         &mut self,
@@ -51,12 +38,19 @@ impl RowFile {
         self.writer.write_all(&self.line)
     }
 
-    pub(super) fn flush(&mut self) -> io::Result<()> {
-        self.writer.flush()
+    pub(super) fn finish(self) -> io::Result<File> {
+        Ok(self.writer.into_inner()?)
     }
+}
 
-    /// Frees the space of the file. If that fails, the file is deleted with its folder.
-    pub(super) fn discard(self) {
-        drop(fs::remove_file(self.path));
+/// Sends each file with a zero byte. `_client/sql/copied_tables.py` receives them.
+pub(super) fn send(files: &[File], socket: BorrowedFd<'_>) -> io::Result<()> {
+    for file in files {
+        let descriptors = [file.as_fd()];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut control = SendAncillaryBuffer::new(&mut space);
+        control.push(SendAncillaryMessage::ScmRights(&descriptors));
+        sendmsg(socket, &[IoSlice::new(&[0])], &mut control, SendFlags::empty())?;
     }
+    Ok(())
 }

@@ -5,22 +5,24 @@
 //! a second pass only if a later row has changed how earlier rows must be written, as a text among
 //! numbers does.
 //!
-//! The folder of a copy gets one file of JSON Lines for each table, and the file `tables.json` with the
-//! names and types. `_client/sql/engine.py` reads these files.
+//! A copy consists of a file of JSON with the names and types, and one file of JSON Lines for each
+//! table. `_client/sql/copied_tables.py` reads these files.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::path::Path;
+use std::fs::File;
+use std::io::{self, Write};
 
 use concoord::{ObjectName, Value};
-use concoord_json::pickle::ClassForms;
+use concoord_json::pickle::{ClassForms, Declared};
 use indicatif::ProgressBar;
 use serde_json::json;
 
 use super::cells::{attributes, mapping_paths};
-use super::column_types::{Column, FIELDS_MAX, Fields};
+use super::column_types::{FIELDS_MAX, Fields};
+use super::final_types::Column;
+use super::mixtures::MixedColumn;
 use super::names::{NAME_COLUMN, Words, as_word, class_names, distinct};
-use super::row_files::{RowFile, RowFolder};
+use super::row_files::RowFile;
 use crate::backup::scratch_store::no_room;
 use crate::commands::export::lines::{ExportError, Keys, Line, Lines, Sink};
 use crate::commands::export::saved::{Saved, unread};
@@ -35,8 +37,8 @@ pub(super) struct Tables<'a> {
     /// The names of the tables of all classes, whether the query names them or not.
     class_tables: Vec<String>,
     classes: BTreeMap<String, ClassTables>,
-    /// The folder for the rows; `None` if only the types are needed.
-    folder: Option<RowFolder<'a>>,
+    /// False if only the types are needed.
+    writes_rows: bool,
 }
 
 struct ClassTables {
@@ -45,6 +47,7 @@ struct ClassTables {
     items: BTreeMap<String, Table>,
     /// Whether an object of the class was read.
     has_read_object: bool,
+    declared: Declared,
 }
 
 pub(super) struct Table {
@@ -53,6 +56,8 @@ pub(super) struct Table {
     /// Whether the query may name the table. The rows of other tables are skipped.
     is_wanted: bool,
     fields: Fields,
+    /// It is known after the first pass.
+    mixed: Vec<MixedColumn>,
     pass: Pass,
     file: Option<RowFile>,
 }
@@ -69,32 +74,18 @@ enum Pass {
 }
 
 impl<'a> Tables<'a> {
-    /// Finds the tables that the words name, and their columns. Writes them into `folder`, if given.
-    pub(super) fn of(
-        saved: &Saved,
-        words: &'a Words,
-        folder: Option<&'a Path>,
-    ) -> Result<Self, Failure> {
-        let interfaces = saved.objects.interfaces();
-        let class_tables = class_names(&interfaces).into_iter().map(|it| it.table).collect();
-        let mut classes = BTreeMap::new();
-        for named in words.classes(&interfaces) {
-            let is_wanted = words.has(&named.table);
-            let objects = Table::new(named.table, is_wanted, &[NAME_COLUMN]);
-            let tables = ClassTables { objects, items: BTreeMap::new(), has_read_object: false };
-            classes.insert(named.class, tables);
+    /// Finds all tables and their columns.
+    pub(super) fn list(saved: &Saved) -> Result<Self, Failure> {
+        Self::after_first_pass(saved, &Words::All, false)
+    }
+
+    /// Returns the files of a copy of the tables that the words name.
+    pub(super) fn copy(saved: &Saved, words: &'a Words) -> Result<Vec<File>, Failure> {
+        let mut tables = Self::after_first_pass(saved, words, true)?;
+        if tables.all_mut().any(|table| table.needs_rows()) {
+            tables.read(saved, ClassForms::with_outlines(&saved.objects.code().sources))?;
         }
-        let mut tables = Self { words, class_tables, classes, folder: folder.map(RowFolder::new) };
-        tables.read(saved)?;
-        tables.name_tables_of_items();
-        tables.all_mut().for_each(Table::end_first_pass);
-        if let Some(folder) = folder {
-            if tables.all_mut().any(|table| table.needs_rows()) {
-                tables.read(saved)?;
-            }
-            tables.describe(folder).map_err(no_room)?;
-        }
-        Ok(tables)
+        tables.into_files().map_err(no_room)
     }
 
     /// Returns each table that the words name, with its class.
@@ -106,29 +97,63 @@ impl<'a> Tables<'a> {
         all.filter(|(_, table)| table.is_wanted)
     }
 
-    /// Completes the files of the rows, and writes `tables.json`.
-    fn describe(&mut self, path: &Path) -> io::Result<()> {
-        let Some(mut folder) = self.folder.take() else { return Ok(()) };
+    fn after_first_pass(
+        saved: &Saved,
+        words: &'a Words,
+        writes_rows: bool,
+    ) -> Result<Self, Failure> {
+        let interfaces = saved.objects.interfaces();
+        let forms = ClassForms::with_outlines(&saved.objects.code().sources);
+        let class_tables = class_names(&interfaces).into_iter().map(|it| it.table).collect();
+        let mut classes = BTreeMap::new();
+        for named in words.classes(&interfaces) {
+            let is_wanted = words.has(&named.table);
+            let tables = ClassTables {
+                objects: Table::new(named.table, is_wanted, &[]),
+                items: BTreeMap::new(),
+                has_read_object: false,
+                declared: forms.declared_by(&named.class).cloned().unwrap_or_default(),
+            };
+            classes.insert(named.class, tables);
+        }
+        let mut tables = Self { words, class_tables, classes, writes_rows };
+        if !tables.classes.is_empty() {
+            tables.read(saved, forms)?;
+        }
+        tables.classes.values_mut().for_each(|it| it.add_declared(words));
+        tables.name_tables_of_items();
+        tables.all_mut().for_each(Table::end_first_pass);
+        Ok(tables)
+    }
+
+    /// Returns the file that describes the tables, and then the file of each table.
+    fn into_files(mut self) -> io::Result<Vec<File>> {
+        let mut files = Vec::new();
         let mut described = Vec::new();
         for table in self.all_mut().filter(|table| table.is_wanted) {
-            let mut file = table.file.take().map_or_else(|| folder.create_file(), Ok)?;
-            file.flush()?;
+            let file = table.file.take().map_or_else(RowFile::new, Ok)?;
+            let mixtures =
+                table.mixed.iter().flat_map(|it| it.mixtures(&table.name, &table.fields));
             described.push(json!({
                 "name": table.name,
                 "columns": table.columns(),
-                "file": file.name,
+                "mixtures": Vec::from_iter(mixtures),
                 "line_bytes_max": file.line_bytes_max,
             }));
+            files.push(file.finish()?);
         }
         let description = json!({"tables": described, "class_tables": self.class_tables});
-        std::fs::write(path.join("tables.json"), description.to_string())
+        let mut first = tempfile::tempfile()?;
+        first.write_all(description.to_string().as_bytes())?;
+        files.insert(0, first);
+        Ok(files)
     }
 
-    fn read(&mut self, saved: &Saved) -> Result<(), Failure> {
+    fn read(&mut self, saved: &Saved, forms: ClassForms) -> Result<(), Failure> {
         let classes = Vec::from_iter(self.classes.keys().cloned());
         let classes = Vec::from_iter(classes.iter().map(String::as_str));
         let mut lines = Lines::new(self, &saved.objects, &|_| true, ProgressBar::hidden());
-        lines.class_forms = ClassForms::with_outlines(&saved.objects.code().sources);
+        lines.class_forms = forms;
         saved.write_classes(Some(&classes), &mut lines).map_err(|error| match error {
             ExportError::Read(error) => unread(&saved.source.name, error),
             ExportError::Write(error) => no_room(error),
@@ -163,7 +188,7 @@ impl Sink for Tables<'_> {
             class.note_object(&keys, self.words);
             &mut class.objects
         };
-        if table.needs_rows() { table.take(name, &keys, self.folder.as_mut()) } else { Ok(()) }
+        if table.needs_rows() { table.take(name, &keys, self.writes_rows) } else { Ok(()) }
     }
 
     fn wants_objects(&self, class: &str) -> bool {
@@ -191,23 +216,34 @@ impl ClassTables {
         }
     }
 
+    /// Adds the tables and columns that the class declares, although no object has them.
+    fn add_declared(&mut self, words: &Words) {
+        let declared = std::mem::take(&mut self.declared);
+        for attribute in &declared.mappings {
+            self.items_of(attribute, words);
+        }
+        for attribute in declared.attributes.iter().filter(|it| !self.items.contains_key(*it)) {
+            self.objects.fields.declare(attribute);
+        }
+    }
+
     fn items_of(&mut self, attribute: &str, words: &Words) -> &mut Table {
         self.items.entry(attribute.into()).or_insert_with(|| {
             let name = as_word(&format!("{}_{attribute}", self.objects.name));
             // The name may still get a suffix.
             let is_wanted = words.may_have(&name);
-            Table::new(name, is_wanted, &[NAME_COLUMN, "key", "value"])
+            Table::new(name, is_wanted, &["key", "value"])
         })
     }
 }
 
 impl Table {
-    /// Creates a table that has the `columns` even if it has no rows.
+    /// Creates a table that has `object_name` and the `columns` even if it has no rows.
     fn new(name: String, is_wanted: bool, columns: &[&str]) -> Self {
         let mut fields = Fields::default();
-        fields.add_row(columns.iter().map(|column| (*column, &Value::None)));
-        fields.add_row([(NAME_COLUMN, &"".into())].into_iter());
-        Self { name, rows: 0, is_wanted, fields, pass: Pass::First, file: None }
+        fields.add_row("", &[(NAME_COLUMN, &"".into())]);
+        columns.iter().for_each(|column| fields.declare(column));
+        Self { name, rows: 0, is_wanted, fields, mixed: Vec::new(), pass: Pass::First, file: None }
     }
 
     pub(super) fn columns(&self) -> Vec<Column> {
@@ -218,17 +254,12 @@ impl Table {
         self.is_wanted && self.pass != Pass::Done
     }
 
-    fn take(
-        &mut self,
-        name: &ObjectName,
-        keys: &Keys,
-        folder: Option<&mut RowFolder<'_>>,
-    ) -> Result<(), ExportError> {
+    fn take(&mut self, name: &ObjectName, keys: &Keys, writes: bool) -> Result<(), ExportError> {
         let object_name = Value::from(name.name.as_str());
         let row = row(&object_name, keys);
         if self.pass == Pass::First {
             self.rows += 1;
-            if !self.fields.add_row(row.iter().copied()) {
+            if !self.fields.add_row(&name.name, &row) {
                 return Err(ExportError::Read(io::Error::other(format!(
                     "the objects of {} have more than {FIELDS_MAX} different attributes, which is \
                      too many for a table: keep such values in a dict, or use `concoord export`",
@@ -236,20 +267,26 @@ impl Table {
                 ))));
             }
         }
-        let Some(folder) = folder else { return Ok(()) };
+        if !writes {
+            return Ok(());
+        }
         let file = match &mut self.file {
             Some(file) => file,
-            None => self.file.insert(folder.create_file().map_err(ExportError::Write)?),
+            None => self.file.insert(RowFile::new().map_err(ExportError::Write)?),
         };
-        file.add(|line| self.fields.write(row.into_iter(), line)).map_err(ExportError::Write)
+        let marks = self.mixed.iter().filter_map(|column| {
+            Some((column.odd_name.as_str(), column.odd_values(&self.fields, &row)?))
+        });
+        let marks = Vec::from_iter(marks);
+        file.add(|line| self.fields.write(row.into_iter(), &marks, line))
+            .map_err(ExportError::Write)
     }
 
     fn end_first_pass(&mut self) {
         self.pass = if self.fields.finish() { Pass::Done } else { Pass::Second };
-        if self.pass == Pass::Second
-            && let Some(outdated) = self.file.take()
-        {
-            outdated.discard();
+        self.mixed = MixedColumn::all_in(&self.fields);
+        if self.pass == Pass::Second {
+            self.file = None;
         }
     }
 }

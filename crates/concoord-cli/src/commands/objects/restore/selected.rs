@@ -16,7 +16,7 @@ use concoord_server::hosting::local_code::migrate_drafts;
 use concoord_server::node::config::WorkerSpec;
 use concoord_store::{NamedChanges, Store, Table, Tables};
 
-use crate::backup::scratch_store::{ScratchStore, no_room};
+use crate::backup::scratch_store::{no_room, scratch_store};
 use crate::commands::export::saved::{Saved, States, unread};
 use crate::exit::{Exit, Failure};
 use crate::output::note;
@@ -31,7 +31,7 @@ pub(super) struct Selected {
     pub(super) names: BTreeSet<String>,
     code_digest: u64,
     table: Table,
-    scratch: ScratchStore,
+    scratch: Store,
 }
 
 impl Selected {
@@ -56,8 +56,8 @@ impl Selected {
         let renamed = BTreeMap::from_iter(names.filter(|(old, new)| old != new));
         let old_class =
             renamed.iter().find(|(_, new)| **new == class).map_or(&class, |(old, _)| old);
-        let (scratch, code_digest) = (ScratchStore::new()?, code.digest());
-        let (mut tables, names) = copy(saved, old_class, is_wanted, &scratch.store)?;
+        let (scratch, code_digest) = (scratch_store()?, code.digest());
+        let (mut tables, names) = copy(saved, old_class, is_wanted, &scratch)?;
         if *old.code != code && !names.is_empty() {
             note(
                 "Migrating the objects to the cluster's code. Only the migrations that it still has can run.",
@@ -75,7 +75,7 @@ impl Selected {
             };
             let spec = WorkerSpec::python(pythons, Vec::new());
             let migrated = runtime()?.block_on(migrate_drafts(
-                scratch.store.clone(),
+                scratch.clone(),
                 tables,
                 &old.code,
                 &migration,
@@ -108,7 +108,7 @@ impl Selected {
 
     /// `present` is a backup with the cluster's code.
     pub(super) fn states(&self, present: &Saved) -> Result<States, Failure> {
-        present.states_in(&self.class, &self.scratch.store.reader().map_err(no_room)?, &self.table)
+        present.states_in(&self.class, &self.scratch.reader().map_err(no_room)?, &self.table)
     }
 
     /// Passes the contents of an object to `send`, in parts of about `bytes_max`. Only an item can be larger.
@@ -118,7 +118,7 @@ impl Selected {
         bytes_max: usize,
         mut send: impl FnMut(Part) -> Result<(), E>,
     ) -> Result<(), E> {
-        let reader = self.scratch.store.reader().map_err(no_room)?;
+        let reader = self.scratch.reader().map_err(no_room)?;
         let record =
             reader.get(&self.table, &[OBJECT_KEY, name.as_bytes()].concat()).map_err(no_room)?;
         let record =

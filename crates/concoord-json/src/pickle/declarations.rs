@@ -1,0 +1,45 @@
+//! What the code of a class declares about its attributes. `declarations.py` in the Python package
+//! writes this into the outlines.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use concoord_pickle::Pickle;
+use concoord_protocol::value::Value;
+use serde::Deserialize;
+
+use super::class_forms::ClassForms;
+use super::tree::Tree;
+use crate::complete::fields;
+
+/// The class of the value that stands for a default which only the code can compute.
+pub const COMPUTED_DEFAULT: &str = "concoord.ComputedDefault";
+
+/// The declarations of one class.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Declared {
+    /// For a hosted class, the attributes that its objects may have.
+    pub attributes: Vec<String>,
+    /// For a hosted class, the attributes to which its constructor assigns a `SortedDict`.
+    pub mappings: Vec<String>,
+    /// Whether the class inherits from a type such as `int`, and is pickled like that type.
+    pub(super) is_scalar: bool,
+    /// The attributes that have a value in the class, each with the pickle of a constant in Base64.
+    defaults: Vec<(String, Option<String>)>,
+}
+
+impl Declared {
+    /// Returns the values of the attributes that an instance has not assigned.
+    pub(super) fn read_defaults(&self, forms: &ClassForms) -> Vec<(String, Value)> {
+        let value = |text: &String| {
+            let bytes = STANDARD.decode(text).ok()?;
+            let pickle = Pickle::read(&bytes).ok()?;
+            Some(Tree::new(&pickle, forms).value(pickle.root()))
+        };
+        let computed = || fields(COMPUTED_DEFAULT, Vec::new());
+        let defaults = self.defaults.iter();
+        defaults
+            .map(|(name, it)| (name.clone(), it.as_ref().and_then(value).unwrap_or_else(computed)))
+            .collect()
+    }
+}

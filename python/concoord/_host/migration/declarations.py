@@ -1,0 +1,151 @@
+"""Describes the attributes and defaults that classes declare, since SQL runs none of their code.
+
+`outlines.py` stores the descriptions, and `declarations.rs` in `concoord-json` reads them.
+"""
+
+from __future__ import annotations
+
+import binascii
+import contextlib
+import dataclasses
+import enum
+import inspect
+import pathlib
+import pickle
+import re
+import uuid
+from types import MemberDescriptorType
+from typing import TYPE_CHECKING, Any, TypedDict
+
+from concoord._base import code_notes
+from concoord._base.index import Index
+from concoord._host.migration.constants import VALUES
+from concoord._host.migration.containers import containers_of
+from concoord._host.migration.shapes import classes_in, has_own_format
+from concoord._host.runtime.sorted_dict import SortedDict
+from concoord._host.state.serializer import SNAPSHOT
+from concoord._values.kinds import fields_of, is_generated, is_model, is_named_tuple
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+    from types import ModuleType
+
+_PICKLE_BYTES_MAX = 4096
+"""SQL repeats a default in each row, so a larger one counts as computed."""
+
+_PICKLE_PROTOCOL = 5
+
+_SCALARS = int, float, str, bytes
+
+_ADDED_BY_TYPING = "_is_protocol", "_is_runtime_protocol"
+
+_ASSIGNMENT = re.compile(rb"\.(\w+) *(?:[-+*/%|&^]*|:[^=\n]*)=(?!=)")
+"""Finds the attribute in a statement such as `line.status = "paid"` or `self.count += 1`."""
+
+
+class Declared(TypedDict, total=False):
+    """What one class declares. Empty parts are left out."""
+
+    attributes: list[str]
+    """For a hosted class, the attributes that its objects may have."""
+    mappings: list[str]
+    """For a hosted class, the attributes to which its constructor assigns a `SortedDict`."""
+    is_scalar: bool
+    """Whether the class inherits from a type such as `int`, and is pickled like that type."""
+    defaults: list[tuple[str, str | None]]
+    """The attributes that have a value in the class, each with the pickle of that value in Base64.
+
+    A value that is no constant has `None` instead.
+    """
+
+
+class Declarations:
+    """Describes the classes of one version of the user's code."""
+
+    def __init__(self, files: dict[str, bytes], own: Iterable[ModuleType]) -> None:
+        """Take the stored files of that code, and its modules."""
+        self._source = b"\n".join(it for file, it in files.items() if not code_notes.is_note(file))
+        self._modules = {it.__name__ for it in own}
+        self._assigned = {it.decode() for it in _ASSIGNMENT.findall(self._source)}
+
+    def of_module(self, module: ModuleType) -> dict[str, Declared]:
+        """Describe the classes of a module, by their qualified names."""
+        described = {}
+        for cls in classes_in(module):
+            # A class that can't be examined must not stop the code.
+            with contextlib.suppress(Exception):
+                if declared := self._of_class(cls):
+                    described[cls.__qualname__] = declared
+        return described
+
+    def of_hosted(self, cls: type, assigned: Collection[str]) -> Declared:
+        """Describe a hosted class, whose methods may set the `assigned` attributes."""
+        declared = self._of_class(cls)
+        # The code of such a class decides what it stores.
+        has_own_state = cls.__getstate__ is not object.__getstate__ and not (
+            is_model(cls) or is_generated(cls, "__getstate__")
+        )
+        if has_own_state or hasattr(cls, SNAPSHOT) or has_own_format(cls):
+            return declared
+        defaults = dict(declared.get("defaults", ()))
+        names = dict.fromkeys([*(fields_of(cls) or ()), *sorted(assigned), *defaults])
+        declared["attributes"] = [it for it in names if _is_stored(cls, it)]
+        containers = containers_of(cls).items()
+        declared["mappings"] = [name for name, it in containers if it.cls is SortedDict]
+        return declared
+
+    def _of_class(self, cls: Any) -> Declared:
+        # The instances of these classes have all their values.
+        if issubclass(cls, enum.Enum) or is_named_tuple(cls) or is_model(cls):
+            return {}
+        if issubclass(cls, _SCALARS):
+            is_plain = any(cls.__getnewargs__ is it.__getnewargs__ for it in _SCALARS)
+            return {"is_scalar": True} if is_plain and not has_own_format(cls) else {}
+        defaults: list[tuple[str, str | None]] = []
+        seen = {*_ADDED_BY_TYPING}
+        for base in cls.__mro__:
+            for name, value in vars(base).items():
+                if name in seen or name.endswith("__"):
+                    continue
+                seen.add(name)
+                if hasattr(type(value), "__get__") or isinstance(value, Index):
+                    continue
+                # A name in capitals is a constant of the class, unless the code assigns it.
+                if name in self._assigned:
+                    defaults.append((name, self._pickled(value)))
+                elif base.__module__ in self._modules and not name.isupper():
+                    defaults += [(name, pickled)] if (pickled := self._pickled(value)) else []
+        return {"defaults": defaults} if defaults else {}
+
+    def _pickled(self, value: object) -> str | None:
+        with contextlib.suppress(RecursionError, pickle.PicklingError, AttributeError):
+            if self._is_constant(value):
+                pickled = pickle.dumps(value, _PICKLE_PROTOCOL)
+                if len(pickled) <= _PICKLE_BYTES_MAX:
+                    return binascii.b2a_base64(pickled, newline=False).decode()
+        return None
+
+    def _is_constant(self, value: Any) -> bool:
+        if isinstance(value, enum.Enum):
+            return True
+        if isinstance(value, str | bytes):
+            # Any other text may be a secret from the environment, which must not be stored.
+            text = value.encode(errors="replace") if isinstance(value, str) else value
+            escaped = repr(value).removeprefix("b")[1:-1].encode()
+            return text in self._source or escaped in self._source
+        if isinstance(value, uuid.UUID | pathlib.PurePath):
+            return self._is_constant(str(value))
+        if type(value) is dict:
+            return all(map(self._is_constant, value.items()))
+        if type(value) in {tuple, list, set, frozenset} or is_named_tuple(type(value)):
+            return all(map(self._is_constant, value))
+        if dataclasses.is_dataclass(type(value)):
+            slots = [getattr(value, it.name) for it in dataclasses.fields(value)]
+            return all(map(self._is_constant, [*slots, *getattr(value, "__dict__", {}).values()]))
+        return type(value) in VALUES or isinstance(value, int | float)
+
+
+def _is_stored(cls: type, name: str) -> bool:
+    """Return whether an assignment to this attribute is stored under its name."""
+    member = inspect.getattr_static(cls, name, None)
+    return type(member) is MemberDescriptorType or not inspect.isdatadescriptor(member)
