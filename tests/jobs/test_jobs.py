@@ -621,7 +621,7 @@ def test_worker_whose_token_may_not_store_steps_takes_no_job(cluster, tmp_path):
     ):
         handle = operator.start("task")
         narrow.task(name="task")(lambda job: job.step("a", int))
-        with pytest.raises(AccessDeniedError, match=r"needs --call Jobs/narrow$"):
+        with pytest.raises(AccessDeniedError, match=r"needs --call concoord\.\S*Jobs/narrow$"):
             narrow.run_forever()
         assert operator.show(handle.id)["attempts"] == []
 

@@ -27,7 +27,7 @@ use jiff::Timestamp;
 use thiserror::Error;
 
 use crate::expiry::Expiry;
-use crate::rights::{Right, Rights, Scope, quote};
+use crate::rights::{NamedClass, Right, Rights, Scope, quote};
 
 /// Maximum bytes of the name of a client or operator.
 const NAME_BYTES_MAX: usize = 64;
@@ -63,19 +63,17 @@ impl Identity {
     pub fn gets_common_values(&self) -> bool {
         let Self::Client { rights, .. } = self else { return true };
         // Only the pattern for everything matches a class without a name.
-        rights.has_any(Right::Attributes) || rights.allows(Right::Admin, "", "", "")
+        rights.has_any(Right::Attributes) || rights.allows(Right::Admin, NamedClass::unique(""), "", "")
     }
 
     /// Checks whether this identity may call a method of an object.
-    ///
-    /// `class` is the dotted name of the class, also for the default object.
     ///
     /// # Errors
     /// If a client lacks the right.
     pub fn check(
         &self,
         right: Right,
-        class: &str,
+        class: NamedClass<'_>,
         object: &str,
         method: &str,
     ) -> Result<(), MissingRight> {
@@ -83,8 +81,7 @@ impl Identity {
             Self::Client { name, rights, until, .. }
                 if !rights.allows(right, class, object, method) =>
             {
-                let class = class.rsplit('.').next().unwrap_or(class);
-                let object = format!("{}/{}", quote(class), quote(object));
+                let object = format!("{}/{}", class.in_pattern(), quote(object));
                 Err(MissingRight {
                     missing: format!("{} {object}.{}", right.name(), quote(method)),
                     command: command(name, rights, *until, right, &object),
@@ -102,7 +99,7 @@ impl Identity {
     pub fn check_scope(&self, right: Right, scope: Scope<'_>) -> Result<(), MissingRight> {
         match self {
             Self::Client { name, rights, until, .. } if !rights.allows_scope(right, scope) => {
-                let class = quote(scope.class.rsplit('.').next().unwrap_or(scope.class));
+                let class = scope.class.in_pattern();
                 let objects = format!("{class}/{}", scope.object.map_or_else(|| "*".into(), quote));
                 let method = match (scope.object, scope.method) {
                     (_, Some(method)) => format!(".{}", quote(method)),
@@ -308,21 +305,21 @@ mod tests {
 
     #[test]
     fn refusal_names_missing_right_and_command_that_gives_it() {
-        let refused = read(WEB).check(Right::Call, "jobs.Jobs", "eu/1", "submit").unwrap_err();
+        let refused = read(WEB).check(Right::Call, NamedClass::unique("jobs.Jobs"), "eu/1", "submit").unwrap_err();
         assert_eq!(
             refused.to_string(),
             "client web has no right to `call Jobs/eu%2F1.submit`; a new token with this right: \
              concoord key client web --read '*' --call 'hits.*' --call 'Jobs/eu%2F1.*' \
              --expires 2027-06-01 -o FILE"
         );
-        assert_eq!(read(WEB).check(Right::Call, "counter.Counter", "hits", "increment"), Ok(()));
-        assert!(read(WEB).check(Right::Admin, "counter.Counter", "hits", "increment").is_err());
+        assert_eq!(read(WEB).check(Right::Call, NamedClass::unique("counter.Counter"), "hits", "increment"), Ok(()));
+        assert!(read(WEB).check(Right::Admin, NamedClass::unique("counter.Counter"), "hits", "increment").is_err());
     }
 
     #[test]
     fn operators_and_replicas_have_all_rights() {
         for text in ["operator ann", "replica"] {
-            assert_eq!(read(text).check(Right::Admin, "C", "hits", "__concoordinit__"), Ok(()));
+            assert_eq!(read(text).check(Right::Admin, NamedClass::unique("C"), "hits", "__concoordinit__"), Ok(()));
         }
     }
 

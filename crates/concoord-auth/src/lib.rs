@@ -46,7 +46,7 @@ pub use identity::{Identity, IdentityError, MissingRight};
 pub use key::{ClusterKey, KeyError, KeyRing, PublicKey};
 pub use key_file::{KeyFileError, KeyStore, Place, read_key, write_token};
 pub use password::SessionPasswords;
-pub use rights::{Pattern, PatternError, Right, Rights, Scope};
+pub use rights::{NamedClass, Pattern, PatternError, Right, Rights, Scope};
 pub use side_file::SideFile;
 pub use signature::{Signature, Signed};
 pub use token::{NO_TOKEN, TOKEN_BYTES_MAX, Token, TokenError, announced_bytes, contains_secret};

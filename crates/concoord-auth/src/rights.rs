@@ -15,7 +15,8 @@
 //! | `*` | all objects |
 //! | `hits`, `hits.*` | all methods of the objects called `hits`, of any class |
 //! | `hits.get*` | their methods that start with `get` |
-//! | `Lock/*` | all objects of classes called `Lock`, in any module |
+//! | `Lock/*` | all objects of the class that the short name `Lock` means |
+//! | `*Lock/*` | all objects of classes whose short names end with `Lock`, in any module |
 //! | `booking.Booking/*` | all objects of this class |
 //! | `.increment` | this method of the default object, whose name is empty |
 //! | `user%2E42` | the object `user.42` |
@@ -76,11 +77,37 @@ impl Right {
     }
 }
 
+/// A present or former name of the class whose objects a client wants to use.
+#[derive(Clone, Copy, Debug)]
+pub struct NamedClass<'a> {
+    /// The dotted name, also for the default object.
+    pub dotted: &'a str,
+    /// Whether the last part of that name means this class in the cluster, and not another one.
+    pub has_short_name: bool,
+}
+
+impl<'a> NamedClass<'a> {
+    /// Returns a class that shares its short name with no other class.
+    pub(crate) const fn unique(dotted: &'a str) -> Self {
+        Self { dotted, has_short_name: true }
+    }
+
+    /// Returns the shortest text that names this class in a pattern.
+    pub(crate) fn in_pattern(self) -> String {
+        let name = if self.has_short_name { self.short() } else { self.dotted };
+        Vec::from_iter(name.split('.').map(quote)).join(".")
+    }
+
+    fn short(self) -> &'a str {
+        self.dotted.rsplit('.').next().unwrap_or(self.dotted)
+    }
+}
+
 /// Several objects or methods of one class, which a single request reads.
 #[derive(Clone, Copy, Debug)]
 pub struct Scope<'a> {
-    /// The dotted name of the class.
-    pub class: &'a str,
+    /// The class of the objects.
+    pub class: NamedClass<'a>,
     /// The name of one object; `None` for all objects.
     pub object: Option<&'a str>,
     /// The name of one method or attribute; `None` for all of them.
@@ -106,10 +133,8 @@ impl Rights {
     }
 
     /// Returns whether a client with these rights may call the method.
-    ///
-    /// `class` is the dotted name of the class, also for the default object.
     #[must_use]
-    pub fn allows(&self, right: Right, class: &str, object: &str, method: &str) -> bool {
+    pub fn allows(&self, right: Right, class: NamedClass<'_>, object: &str, method: &str) -> bool {
         let mut granted = self.0.iter().filter(|(granted, _)| granted.includes(right));
         granted.any(|(_, pattern)| pattern.matches(class, object, method))
     }
@@ -117,7 +142,7 @@ impl Rights {
     /// Returns the least text with which a name after `after` must start, for a client to read it
     /// with this method. Returns `None` if there is no such name.
     #[must_use]
-    pub fn next_start(&self, class: &str, after: Option<&str>, method: &str) -> Option<&str> {
+    pub fn next_start(&self, class: NamedClass<'_>, after: Option<&str>, method: &str) -> Option<&str> {
         let patterns = self.readable().filter(|pattern| pattern.covers(class, method));
         let starts = patterns.filter_map(|pattern| {
             let (start, rest) = pattern.object.0.split_first()?;
@@ -172,8 +197,8 @@ impl Rights {
 pub struct Pattern {
     text: String,
     class: Wildcard,
-    /// Whether `class` is compared with the name of the class without its module.
-    is_any_module: bool,
+    /// Whether `class` is written without a module.
+    lacks_module: bool,
     object: Wildcard,
     method: Wildcard,
 }
@@ -186,17 +211,17 @@ impl Pattern {
         format!("etcd-keys/{}*", quote(prefix)).parse().expect("a quoted name is valid")
     }
 
-    fn matches(&self, class: &str, object: &str, method: &str) -> bool {
+    fn matches(&self, class: NamedClass<'_>, object: &str, method: &str) -> bool {
         self.object.matches(object) && self.covers(class, method)
     }
 
     /// Whether this matches the method of some object of the class.
-    fn covers(&self, class: &str, method: &str) -> bool {
-        let class = match class.rsplit_once('.') {
-            Some((_, short)) if self.is_any_module => short,
-            _ => class,
-        };
-        self.method.matches(method) && self.class.matches(class)
+    fn covers(&self, class: NamedClass<'_>, method: &str) -> bool {
+        // Only a `*` may stand for several classes.
+        let has_wildcard = self.class.0.len() > 1;
+        let takes_short_name = self.lacks_module && (has_wildcard || class.has_short_name);
+        let name = if takes_short_name { class.short() } else { class.dotted };
+        self.method.matches(method) && self.class.matches(name)
     }
 }
 
@@ -224,7 +249,7 @@ impl FromStr for Pattern {
         };
         Ok(Self {
             text: text.into(),
-            is_any_module: !class.contains('.'),
+            lacks_module: !class.contains('.'),
             class: wildcard(class)?,
             object: wildcard(object)?,
             method: wildcard(method)?,
@@ -286,8 +311,10 @@ impl Wildcard {
 mod tests {
     use super::*;
 
+    const C: NamedClass<'_> = NamedClass::unique("C");
+
     fn matches(pattern: &str, class: &str, object: &str, method: &str) -> bool {
-        pattern.parse::<Pattern>().unwrap().matches(class, object, method)
+        pattern.parse::<Pattern>().unwrap().matches(NamedClass::unique(class), object, method)
     }
 
     #[test]
@@ -318,6 +345,14 @@ mod tests {
             ];
             assert_eq!(found, expected, "{pattern}");
         }
+    }
+
+    #[test]
+    fn short_name_does_not_match_a_class_that_it_does_not_mean() {
+        let class = NamedClass { dotted: "a.Lock", has_short_name: false };
+        let matches = |text: &str| text.parse::<Pattern>().unwrap().matches(class, "x", "get");
+        assert!(!matches("Lock/*"));
+        assert!(["a.Lock/*", "*Lock/*", "x", "*"].into_iter().all(matches));
     }
 
     #[test]
@@ -364,7 +399,7 @@ mod tests {
             rights.with(Right::Read, pattern.parse().unwrap())
         });
         let found = [None, Some("a"), Some("by"), Some("c"), Some("d")]
-            .map(|after| rights.next_start("C", after, "m"));
+            .map(|after| rights.next_start(C, after, "m"));
         assert_eq!(found, [Some("b"), Some("b"), Some("b"), Some("d"), None]);
     }
 
@@ -385,7 +420,7 @@ mod tests {
         let rights = Rights::default()
             .with(Right::Read, "*".parse().unwrap())
             .with(Right::Admin, "hits".parse().unwrap());
-        let allows = |object| Right::ALL.map(|right| rights.allows(right, "C", object, "m"));
+        let allows = |object| Right::ALL.map(|right| rights.allows(right, C, object, "m"));
         assert_eq!(allows("hits"), [true, true, true, false, false]);
         assert_eq!(allows("misses"), [true, false, false, false, false]);
     }
@@ -393,9 +428,9 @@ mod tests {
     #[test]
     fn right_to_edit_includes_no_other_right() {
         let rights = Rights::default().with(Right::Edit, "*".parse().unwrap());
-        let allowed = Right::ALL.into_iter().filter(|it| rights.allows(*it, "C", "a", "m"));
+        let allowed = Right::ALL.into_iter().filter(|it| rights.allows(*it, C, "a", "m"));
         assert!(allowed.eq([Right::Edit]));
-        let whole_class = Scope { class: "C", object: None, method: None };
+        let whole_class = Scope { class: C, object: None, method: None };
         assert!(!rights.allows_scope(Right::Read, whole_class));
     }
 
@@ -403,13 +438,13 @@ mod tests {
     fn right_to_attributes_allows_nothing_by_itself() {
         let rights = Rights::default().with(Right::Attributes, "*".parse().unwrap());
         assert_eq!(
-            Right::ALL.map(|it| rights.allows(it, "C", "a", "m")),
+            Right::ALL.map(|it| rights.allows(it, C, "a", "m")),
             [false, false, false, true, false]
         );
         assert!(!rights.allows_all(Right::Read));
         assert!(
-            !rights.allows_scope(Right::Read, Scope { class: "C", object: None, method: None })
+            !rights.allows_scope(Right::Read, Scope { class: C, object: None, method: None })
         );
-        assert_eq!(rights.next_start("C", None, "m"), None);
+        assert_eq!(rights.next_start(C, None, "m"), None);
     }
 }

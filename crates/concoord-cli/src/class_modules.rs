@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::process::Stdio;
 
-use concoord_protocol::classes::{Interfaces, Prefer};
+use concoord_protocol::classes::{Intent, Interfaces};
 use concoord_server::hosting::python_process;
 
 use crate::exit::{Exit, Failure};
@@ -41,7 +41,7 @@ pub(crate) fn may_be_module(name: &str, known: &Interfaces) -> bool {
     match name.rsplit_once('.') {
         _ if name.contains('/') => false,
         Some((_, last)) => !last.starts_with(char::is_uppercase) && known.get(name).is_none(),
-        None => known.resolve(name, Prefer::Nothing).is_ok_and(|it| !it.contains('.')),
+        None => known.resolve(name, Intent::Use).is_ok_and(|it| !it.contains('.')),
     }
 }
 

@@ -1,8 +1,7 @@
 //! Reads the classes of a cluster, and resolves their short names.
 
-use concoord::{Arguments, Client, Value};
-use concoord_protocol::builtin;
-use concoord_protocol::classes::{ClassList, Interfaces, NameError, Prefer};
+use concoord::{Arguments, Client, ObjectName, Value};
+use concoord_protocol::classes::{ClassList, Intent, Interfaces, NameError};
 use concoord_protocol::code::Code;
 use concoord_protocol::operation::Operation;
 use concoord_server::observe::escape;
@@ -15,32 +14,52 @@ impl From<NameError> for Failure {
     }
 }
 
-/// Returns the dotted name of the class of an object. It calls `read` only for a name that is neither
-/// dotted nor that of a built-in class.
+/// Returns the dotted name of the class of an object. It calls `read` only for a short name.
 pub(crate) fn dotted(
     name: &str,
     read: impl FnOnce() -> Result<Interfaces, Failure>,
 ) -> Result<String, Failure> {
+    dotted_for(name, Intent::Use, read)
+}
+
+/// As [`dotted`], for a command that may destroy objects.
+pub(crate) fn dotted_for(
+    name: &str,
+    intent: Intent,
+    read: impl FnOnce() -> Result<Interfaces, Failure>,
+) -> Result<String, Failure> {
     let name = name.trim();
-    let only_built_in = Interfaces::default();
-    let resolved = only_built_in.resolve(name, Prefer::BuiltIn)?;
     let is_dotted =
         |name: &str| name.contains('.') && !name.contains(".py:") && !name.ends_with(".py");
-    if name.is_empty() || is_dotted(name) || builtin::interface(resolved).is_some() {
-        return Ok(resolved.into());
+    if name.is_empty() || is_dotted(name) {
+        return Ok(name.into());
     }
     let names = read()?;
-    let resolved = names.resolve(name, Prefer::BuiltIn)?;
+    let resolved = names.resolve(name, intent)?;
     if !is_dotted(resolved) {
         // The replica would advise an upgrade, which can't add a class by such a name.
-        names.find(resolved, Prefer::BuiltIn)?;
+        names.find(resolved, intent)?;
     }
     Ok(resolved.into())
 }
 
 /// Returns the dotted name of a class that the cluster has.
-pub(crate) fn own(name: &str, client: &Client) -> Result<String, Failure> {
-    Ok(interfaces(client)?.find(name.trim(), Prefer::Nothing)?.class.clone())
+pub(crate) fn own(name: &str, intent: Intent, client: &Client) -> Result<String, Failure> {
+    Ok(interfaces(client)?.find(name.trim(), intent)?.class.clone())
+}
+
+/// Returns the shortest name of a class that every command takes for that class.
+pub(crate) fn shown_class<'a>(class: &'a str, names: &Interfaces) -> &'a str {
+    names.shortest_name(class, Intent::Destroy)
+}
+
+/// Returns the class and the name of an object, for people.
+pub(crate) fn shown_object(object: &ObjectName, names: &Interfaces) -> String {
+    match (shown_class(&object.class, names), object.name.as_str()) {
+        ("", _) => object.to_string(),
+        (class, "") => class.into(),
+        (class, name) => format!("{class} {name:?}"),
+    }
 }
 
 /// Returns the interfaces and the former names. Every token may read them.

@@ -20,7 +20,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use concoord::Error;
-use concoord_auth::{Identity, Right, Token};
+use concoord_auth::{Identity, NamedClass, Right, Token};
 use concoord_core::builtin::keyspace::CLASS;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
@@ -157,10 +157,12 @@ impl Access {
             }
             Credential::Token(text) => {
                 let token: Token = text.parse().or(Err(Problem::InvalidToken))?;
+                let has_short_name = self.cluster.replica.has_short_name(CLASS).await?;
+                let class = NamedClass { dotted: CLASS, has_short_name };
                 match self.cluster.replica.authenticate(token, from).await {
                     Ok(Identity::Client { name, rights, .. }) => Ok(Caller::new(&name, |right| {
                         // Only a pattern for all methods matches this name of a method.
-                        if rights.allows(right, CLASS, OBJECT, "") {
+                        if rights.allows(right, class, OBJECT, "") {
                             return Prefixes::All;
                         }
                         Prefixes::of(rights.key_prefixes(right))

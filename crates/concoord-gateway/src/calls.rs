@@ -9,6 +9,7 @@ use concoord::{Arguments, CallOptions, Guard, Interface, Method, ObjectName, Val
 use concoord_json::convert_durations;
 use concoord_os::parse_seconds;
 use concoord_protocol::builtin::{self, Declaration, SessionRule};
+use concoord_protocol::classes::Intent;
 use concoord_protocol::interface::is_callable;
 use concoord_protocol::json_mark::JsonMark;
 use concoord_protocol::operation::Operation;
@@ -46,7 +47,7 @@ impl HttpCall {
         classes: &Classes,
         (class, method): (&str, &str),
     ) -> Result<Self, Problem> {
-        let interface = classes.find(class)?;
+        let interface = classes.find_for(class, Intent::of(method))?;
         check_public(method)?;
         let read = body.is_none().then(|| read_only(interface, method)).transpose()?;
         let mut query = CallQuery::parse(head, read)?;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use concoord::{CallOptions, Error, ObjectName, Value, WarnedResult};
+use concoord_protocol::classes::Intent;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::removal;
 use concoord_protocol::search::{PAGE_NAMES_MAX, Search};
@@ -106,8 +107,9 @@ pub(crate) async fn remove(
     let [name, erase, force] = parameters(head, ["name", "erase", "force"])?;
     let operation =
         if flag("erase", erase.as_deref())? { Operation::Erase } else { Operation::Remove };
-    let object =
-        ObjectName { class: dotted(token_client, class).await?, name: name.unwrap_or_default() };
+    let classes = token_client.classes_with(class).await?;
+    let class = classes.find_for(class, Intent::Destroy)?.class.clone();
+    let object = ObjectName { class, name: name.unwrap_or_default() };
     let options = CallOptions { object: Some(object), ..CallOptions::default() };
     let (client, method) = (&token_client.client, operation.method());
     let arguments = removal::arguments(flag("force", force.as_deref())?);

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use concoord::history::OtherReplicas;
 use concoord::tokio::Client;
 use concoord::{Arguments, Bootstrap, Interface, ObjectName, Options, SessionState, Value};
-use concoord_auth::{Identity, Right, TOKEN_BYTES_MAX, Token};
+use concoord_auth::{Identity, NamedClass, Right, TOKEN_BYTES_MAX, Token};
 use concoord_protocol::call::Origin;
-use concoord_protocol::classes::{Interfaces, Prefer};
+use concoord_protocol::classes::{Intent, Interfaces, NameError};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::view::{ClusterId, View};
 use hyper::http::request::Parts;
@@ -211,8 +211,12 @@ impl TokenClient {
 
     /// Whether the token has `--admin` for that method. The replicas have confirmed its claim.
     pub(crate) fn is_admin(&self, object: &ObjectName, method: &str) -> bool {
+        let hosted = self.hosted.borrow();
+        let has_short_name =
+            hosted.as_ref().is_some_and(|(_, it)| it.interfaces.has_short_name(&object.class));
+        let class = NamedClass { dotted: &object.class, has_short_name };
         let identity = self.token.claim().parse::<Identity>();
-        identity.is_ok_and(|it| it.check(Right::Admin, &object.class, &object.name, method).is_ok())
+        identity.is_ok_and(|it| it.check(Right::Admin, class, &object.name, method).is_ok())
     }
 
     /// Whether the client finds only replicas of another cluster, as after a restore.
@@ -280,14 +284,21 @@ impl Classes {
 
     /// Finds a class by a present or former name, with or without the module.
     pub(crate) fn find(&self, name: &str) -> Result<&Interface, Problem> {
-        self.interfaces.find(name, Prefer::First).map_err(|error| ProblemKind::NotFound.with(error))
+        self.find_for(name, Intent::Use)
+    }
+
+    /// As [`Classes::find`], for a request that may destroy objects.
+    pub(crate) fn find_for(&self, name: &str, intent: Intent) -> Result<&Interface, Problem> {
+        self.interfaces.find(name, intent).map_err(|error| match error {
+            // A client might take the status 404 to mean that the object is gone.
+            NameError::Ambiguous { .. } => ProblemKind::BadRequest.with(error),
+            NameError::NotAdded(_) | NameError::Unknown { .. } => ProblemKind::NotFound.with(error),
+        })
     }
 
     /// Returns the shortest name under which [`Classes::find`] finds this class.
     pub(crate) fn name_of<'a>(&self, interface: &'a Interface) -> &'a str {
-        let short = interface.class_name();
-        let is_first = self.find(short).is_ok_and(|found| found.class == interface.class);
-        if is_first { short } else { &interface.class }
+        self.interfaces.shortest_name(&interface.class, Intent::Use)
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOptions, Value};
 use concoord_json::restrictions_to_json;
+use concoord_protocol::classes::Intent;
 use concoord_protocol::operation::Operation;
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
@@ -82,7 +83,7 @@ fn change(
         target;
     let options = ClientOptions { timeout: *timeout, ..ClientOptions::default() };
     let client = Client::connect(&cluster.bootstrap(), options)?;
-    let class = cluster_classes::own(class, &client)?;
+    let class = cluster_classes::own(class, Intent::Use, &client)?;
     let object = Some(ObjectName { class: class.clone(), name: String::new() });
     let (call, arguments) = (
         CallOptions { object, ..CallOptions::default() },

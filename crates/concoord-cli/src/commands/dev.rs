@@ -25,7 +25,7 @@ use concoord_auth::{ClusterNote, Credentials, HeldNote, Identity, KeyStore, Righ
 use concoord_core::builtin::counter;
 use concoord_gateway::{AllowedOrigin, FaultInjection, GatewayConfig};
 use concoord_protocol::builtin;
-use concoord_protocol::classes::{Interfaces, Prefer, READY_MADE};
+use concoord_protocol::classes::{Intent, Interfaces, READY_MADE};
 use concoord_protocol::code::Code;
 use concoord_server::node::config::WorkerSpec;
 use concoord_server::storage::stored_class;
@@ -166,7 +166,7 @@ fn full_names(names: &[String]) -> Result<Vec<String>, Failure> {
                 "for a port, write --port {name} or --etcd={name}"
             )));
         }
-        let class = Interfaces::default().resolve(name, Prefer::Nothing)?.to_owned();
+        let class = Interfaces::default().resolve(name, Intent::Use)?.to_owned();
         replica::check_spelling(&class)?;
         if !classes.contains(&class) {
             classes.push(class);

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use concoord_os::folder_of;
-use concoord_protocol::classes::Prefer;
+use concoord_protocol::classes::Intent;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use self::lines::{ExportError, Lines};
@@ -80,7 +80,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let objects = &saved.objects;
     let class = match options.class.as_deref() {
         None => None,
-        Some(name) => Some(objects.interfaces().find(name, Prefer::BuiltIn)?.class.clone()),
+        Some(name) => Some(objects.interfaces().find(name, Intent::Use)?.class.clone()),
     };
 
     // On one terminal, the lines would tear the progress apart.

@@ -82,7 +82,12 @@ pub(crate) enum Command {
   '*'          all objects
   'hits.*'     all methods of the objects named hits
   'Lock/job-*' all locks whose names start with job-
-  '.getvalue'  one method of the objects without a name, such as Counter(ADDRESS)")]
+  '.getvalue'  one method of the objects without a name, such as Counter(ADDRESS)
+
+A CLASS without a module means your class with that name, or else the class of ConCoord. If two
+of your classes have the name, it means neither. A full name always means the same class:
+  'diary.Event/*'                  your class
+  'concoord.object.event.Event/*'  the built-in class")]
 pub(crate) struct NewToken {
     /// The name of the program, for quotas, revocation and the audit log
     name: String,

@@ -8,6 +8,7 @@ use concoord_protocol::operation::Operation;
 use serde_json::Value as Json;
 
 use crate::cluster_calls::call_for_all;
+use crate::cluster_classes::{interfaces, shown_class};
 use crate::exit::{EXIT_CODES, Failure};
 use crate::options::cluster::ClusterOptions;
 use crate::options::parse::seconds;
@@ -41,10 +42,11 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     };
     let mut all = call_for_all(&client, Operation::ListHeld.method(), after, timeout)?;
     all.extend(held_hosted(&client, timeout)?);
+    let names = interfaces(&client)?;
     let mut table_rows = vec![head(&["CLASS", "NAME"])];
     for object in &all {
         let class = field(object, "class").map_or_else(String::new, text);
-        let class = class.rsplit('.').next().unwrap_or_default();
+        let class = shown_class(&class, &names);
         let name = field(object, "name").map_or_else(String::new, text);
         table_rows.extend(rows(object, &[class.to_owned(), name]));
     }

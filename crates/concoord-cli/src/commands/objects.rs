@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOptions, Value};
 use concoord_json::to_json;
-use concoord_protocol::classes::Prefer;
+use concoord_protocol::classes::Intent;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::removal;
 use concoord_protocol::state_part::{PathStep, StatePart};
@@ -20,7 +20,7 @@ use serde_json::{Value as Json, json};
 
 use crate::backup::source::{AtOption, Source};
 use crate::cluster_calls::{call, note_warnings};
-use crate::cluster_classes::{dotted, interfaces};
+use crate::cluster_classes::{dotted, dotted_for, interfaces, shown_object};
 use crate::commands::export::saved::Saved;
 use crate::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
 use crate::options::cluster::ClusterOptions;
@@ -68,6 +68,9 @@ enum Action {
     /// key, a folder, or the right edit.
     Edit(edit::Options),
     /// Remove an object: waiting calls raise an exception, and the next call creates a new object
+    ///
+    /// If your class has the short name of a built-in class, write the full name of the class that you
+    /// mean, such as diary.Event or concoord.object.event.Event.
     Remove {
         #[command(flatten)]
         object: Object,
@@ -134,6 +137,19 @@ impl Object {
             name: self.name.clone(),
         })
     }
+
+    /// Returns the name of the object, and a text for it in messages.
+    fn name_and_text(
+        &self,
+        client: &Client,
+        intent: Intent,
+    ) -> Result<(ObjectName, String), Failure> {
+        let names = interfaces(client)?;
+        let class = dotted_for(&self.class, intent, || Ok(names.clone()))?;
+        let object = ObjectName { class, name: self.name.clone() };
+        let text = escape::line(&shown_object(&object, &names));
+        Ok((object, text))
+    }
 }
 
 pub(crate) fn run(options: &Options, python: Option<&Path>) -> Result<(), Failure> {
@@ -151,13 +167,13 @@ pub(crate) fn run(options: &Options, python: Option<&Path>) -> Result<(), Failur
         Some(Action::List(selection)) => list(&client, options, selection),
         Some(Action::Events(events)) => events::run(&client, events, options.json),
         Some(Action::Find(find)) => find::run(&client, find, options.json),
-        Some(Action::Exists(object)) => exists(&client, options, &object.name(&client)?),
+        Some(Action::Exists(object)) => exists(&client, options, object),
         Some(Action::Show(shown)) if shown.state => show_state(&client, options, shown),
         Some(Action::Show(shown)) => show(&client, options, shown.object.name(&client)?),
         Some(Action::History(history)) => history::run(&client, history, options.json),
         Some(Action::Edit(edit)) => edit::run(&client, edit, timeout, options.json),
         Some(Action::Remove { object, erase, force }) => {
-            remove(&client, options, &object.name(&client)?, *erase, &removal::arguments(*force))
+            remove(&client, options, object, *erase, &removal::arguments(*force))
         }
         Some(Action::Restore(restore)) => {
             let target = restore::Target {
@@ -175,7 +191,7 @@ fn list(client: &Client, options: &Options, selection: &Selection) -> Result<(),
     let mut rows = vec![vec!["CLASS".to_owned(), "NAME".to_owned()]];
     let class = match selection.class.as_deref() {
         None | Some("") => String::new(),
-        Some(name) => interfaces(client)?.find(name, Prefer::BuiltIn)?.class.clone(),
+        Some(name) => interfaces(client)?.find(name, Intent::Use)?.class.clone(),
     };
     let prefix = selection.prefix.as_deref().unwrap_or_default();
     let found = client.objects(&class, prefix, selection.after.as_deref());
@@ -189,9 +205,9 @@ fn list(client: &Client, options: &Options, selection: &Selection) -> Result<(),
     Ok(())
 }
 
-fn exists(client: &Client, options: &Options, object: &ObjectName) -> Result<(), Failure> {
-    let name = escape::line(&object.to_string());
-    let exists = client.exists(object)?;
+fn exists(client: &Client, options: &Options, object: &Object) -> Result<(), Failure> {
+    let (object, name) = object.name_and_text(client, Intent::Use)?;
+    let exists = client.exists(&object)?;
     if exists || options.json {
         say_result(options.json, &json!({ "exists": exists }), &format!("{name} exists"));
     }
@@ -235,7 +251,7 @@ fn show_state(client: &Client, options: &Options, shown: &Show) -> Result<(), Fa
 fn show_saved(options: &Options, shown: &Show, backup: &Path) -> Result<(), Failure> {
     let saved = Saved::of(Source::open(backup, shown.at, &options.cluster.credentials()?.path())?)?;
     let (class, name) = (
-        saved.objects.interfaces().find(&shown.object.class, Prefer::BuiltIn)?.class.clone(),
+        saved.objects.interfaces().find(&shown.object.class, Intent::Use)?.class.clone(),
         &shown.object.name,
     );
     let states = saved.states(&class, &|it| it == name)?;
@@ -262,13 +278,13 @@ fn show_saved(options: &Options, shown: &Show, backup: &Path) -> Result<(), Fail
 fn remove(
     client: &Client,
     options: &Options,
-    object: &ObjectName,
+    object: &Object,
     erases: bool,
     arguments: &Arguments,
 ) -> Result<(), Failure> {
-    let name = escape::line(&object.to_string());
+    let (object, name) = object.name_and_text(client, Intent::Destroy)?;
     let operation = if erases { Operation::Erase } else { Operation::Remove };
-    let call_options = CallOptions { object: Some(object.clone()), ..CallOptions::default() };
+    let call_options = CallOptions { object: Some(object), ..CallOptions::default() };
     let reply = client.call_warned(&call_options, operation.method(), arguments, options.timeout);
     let existed = reply.result? == Value::Bool(true);
     note_warnings(&reply.warnings);

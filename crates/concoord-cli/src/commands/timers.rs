@@ -5,6 +5,7 @@ use std::time::Duration;
 use concoord::{Arguments, CallOptions, Client, Error, ObjectName, Options as ClientOptions};
 use concoord_json::FailedTimer;
 use concoord_protocol::call::Refusal;
+use concoord_protocol::classes::Intent;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::unit::LOAD;
 use serde_json::json;
@@ -73,7 +74,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 }
 
 fn list(selection: &Selection) -> Result<(), Failure> {
-    let timers = selection.find(&selection.connect()?)?;
+    let timers = selection.find(&selection.connect()?, Intent::Use)?;
     let json = timers.iter().map(FailedTimer::to_json).collect();
     let row = |it: FailedTimer| {
         vec![it.class, it.name, it.method, it.number.to_string(), ago(it.failed_ms), it.error]
@@ -92,7 +93,7 @@ fn change(
         return Err(Failure::usage("name a class, or give --number or --all"));
     }
     let (client, mut count, mut crash) = (selection.connect()?, 0, Ok(()));
-    let mut found = selection.find(&client)?;
+    let mut found = selection.find(&client, Intent::of(operation.method()))?;
     for kept in found.extract_if(.., |it| it.method == LOAD && operation == Operation::DeleteTimers)
     {
         note(format!("the timer {LOAD} of {} {:?} can only be retried", kept.class, kept.name));
@@ -132,8 +133,8 @@ impl Selection {
         Ok(Client::connect(&self.cluster.bootstrap(), options)?)
     }
 
-    fn find(&self, client: &Client) -> Result<Vec<FailedTimer>, Failure> {
-        let class = self.class.as_ref().map(|it| cluster_classes::own(it, client)).transpose()?;
+    fn find(&self, client: &Client, intent: Intent) -> Result<Vec<FailedTimer>, Failure> {
+        let class = self.class.as_ref().map(|it| cluster_classes::own(it, intent, client)).transpose()?;
         let (mut found, mut after) = (Vec::new(), Arguments::default());
         loop {
             let page = client.call(Operation::ListFailedTimers.method(), &after)?;

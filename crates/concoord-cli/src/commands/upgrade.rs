@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use concoord::{Arguments, CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
 use concoord_protocol::activity::{ClassProgress, MigrationStatus};
-use concoord_protocol::classes::{ClassChanges, Prefer, UpgradeRequest};
+use concoord_protocol::classes::{ClassChanges, Intent, UpgradeRequest};
 use concoord_protocol::code::{Code, Direction, FORMER_NAMES, UpgradeOptions};
 use concoord_protocol::code_notes::RUN_MIGRATIONS;
 use concoord_protocol::fingerprint::RULE;
@@ -495,7 +495,7 @@ fn plan_from_files(
     // A module may still define a class that this command removes.
     let is_removed = |class: &String| {
         let mut removed = options.remove.iter();
-        removed.any(|it| cluster.names.resolve(it, Prefer::Nothing).is_ok_and(|it| it == class))
+        removed.any(|it| cluster.names.resolve(it, Intent::Destroy).is_ok_and(|it| it == class))
     };
     classes.retain(|class| options.classes.contains(class) || !is_removed(class));
     let mut plan = Plan::new(&options.wanted(&classes), cluster)?;

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use concoord_protocol::call::Refusal;
-use concoord_protocol::classes::{ClassChanges, ClassKind, Interfaces};
+use concoord_protocol::classes::{ClassChanges, ClassKind, Interfaces, has_short_name};
 use concoord_protocol::code::{Code, UpgradeError};
 use concoord_protocol::interface::{Interface, Method};
 use concoord_protocol::version::Version;
@@ -96,6 +96,11 @@ impl Catalog {
     pub(crate) fn names<'a>(&'a self, class: &'a str) -> impl Iterator<Item = &'a str> {
         let class = self.resolve(class);
         std::iter::once(class).chain(self.former_names(class))
+    }
+
+    /// Whether the last part of a dotted name means that class.
+    pub(crate) fn has_short_name(&self, name: &str) -> bool {
+        has_short_name(name, self.own_classes().map(FoundClass::name), &self.renamed)
     }
 
     /// Returns what clients need to find a class by any of its names.
@@ -212,12 +217,6 @@ impl Catalog {
             return Err(UpgradeError::InvalidRequest);
         }
         self.check_names_in(&next, &is_built_in)?;
-        let mut kept = self.interfaces().kept_in(&next.interfaces());
-        // This release may have built-in classes that the cluster version lacks.
-        kept.retain(|_, class| {
-            is_built_in(class) || next.own_classes().any(|it| it.name() == class)
-        });
-        next.kept = kept;
         if next.own_classes().any(|class| class.name() == next.removed_default) {
             next.default_class = std::mem::take(&mut next.removed_default);
         }

@@ -145,7 +145,8 @@ fn next_catalog(
 ) -> Result<Catalog, UpgradeError> {
     let version = state.view.version;
     let is_built_in = |name: &str| classes.get(name).is_some_and(|it| it.is_built_in_at(version));
-    let next = state.catalog.changed(code, changes, is_built_in)?;
+    let mut next = state.catalog.changed(code, changes, is_built_in)?;
+    version1::kept_names::fill(&mut next, state, is_built_in);
     // The migration checks the hosted classes.
     let checked = changes.removed.iter().filter(|class| !state.catalog.code.has(class));
     for class in checked.filter(|_| !changes.deletes_objects) {

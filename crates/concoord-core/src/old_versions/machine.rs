@@ -5,6 +5,7 @@
 //! Version 1 has no store. So its directory has the names of all hosted objects, it has no quotas,
 //! and a checkpoint only makes the worker reload its objects. `old_state` has its format.
 
+pub(crate) mod kept_names;
 pub(crate) mod object_rules;
 pub(crate) mod old_records;
 mod old_state;

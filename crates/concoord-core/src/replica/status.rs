@@ -353,6 +353,12 @@ impl Replica {
         self.base.machine.names_of(class)
     }
 
+    /// Returns whether the last part of a dotted name means that class.
+    #[must_use]
+    pub fn has_short_name(&self, name: &str) -> bool {
+        self.base.machine.catalog().has_short_name(name)
+    }
+
     /// Returns the interface of a class. The empty name is the class of the default object.
     #[must_use]
     pub fn interface_of(&self, class: &str) -> Option<&Interface> {

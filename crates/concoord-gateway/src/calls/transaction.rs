@@ -1,6 +1,7 @@
 //! Turns the body of `POST /v1/transaction` into the call that carries a transaction.
 
 use concoord::{Error, ObjectName, Transaction};
+use concoord_protocol::classes::Intent;
 use concoord_protocol::limits::TRANSACTION_CALLS_MAX;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::transaction::Flaw;
@@ -78,7 +79,7 @@ impl InnerCall {
     ) -> Result<bool, Problem> {
         let Self { class, method, name, args, guard } = self;
         let classes = token_client.classes_with(&class).await?;
-        let interface = classes.find(&class)?;
+        let interface = classes.find_for(&class, Intent::of(&method))?;
         if !matches!(Operation::of(&method), Some(Operation::Remove | Operation::Edit)) {
             check_public(&method)?;
         }

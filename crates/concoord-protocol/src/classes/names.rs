@@ -1,5 +1,9 @@
 //! Finds the class that a user means by a name. The log contains only dotted names, so commands and
 //! the gateway resolve short ones before they call.
+//!
+//! A short name such as `Event` means the user's class. It means a class of ConCoord only if no class
+//! of the user has that name, and it means nothing if two classes of the user have it.
+//! [`has_short_name`] is that rule, for commands, routes and the rights of tokens.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +11,8 @@ use thiserror::Error;
 
 use crate::builtin;
 use crate::code::Code;
-use crate::interface::Interface;
+use crate::interface::{INIT, Interface};
+use crate::operation::Operation;
 use crate::value::Value;
 
 /// The hosted classes that come with the Python package. A cluster has them only on request.
@@ -17,27 +22,39 @@ pub const READY_MADE: [&str; 3] = [
     "concoord.object.jobs.Jobs",
 ];
 
-/// The result of [`Operation::GetInterfaces`](crate::operation::Operation::GetInterfaces).
+/// The beginning of the names of ConCoord's own classes, both built-in and hosted ones.
+const PACKAGE_PREFIX: &str = "concoord.object.";
+
+/// The result of [`Operation::GetInterfaces`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Interfaces {
     /// The hosted classes, then the embedded ones.
     pub own: Vec<Interface>,
     /// The present name for each former name.
     pub renamed: BTreeMap<String, String>,
-    /// For each short name that several classes share, the class that had it first.
+    /// For each short name that several classes share, the class that had it first. Only upgrades
+    /// before cluster version 6 fill this. It is a part of their stored results, and decides nothing.
     pub kept: BTreeMap<String, String>,
 }
 
-/// Which class a short name means if several have it.
+/// What the user wants to do with a class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Prefer {
-    /// None of them.
-    Nothing,
-    /// The built-in one, in upper or lower case, as in the commands that call objects.
-    BuiltIn,
-    /// The class that had the short name first, as in the paths of the gateway. Among the classes
-    /// that the cluster was founded with, that is the first class in [`Interfaces::all`].
-    First,
+pub enum Intent {
+    /// Read or change its objects.
+    Use,
+    /// Delete or overwrite whole objects or their timers. A mistake could not be undone, so a short
+    /// name must fit only one class.
+    Destroy,
+}
+
+impl Intent {
+    /// Returns the intent of a call of this method.
+    #[must_use]
+    pub fn of(method: &str) -> Self {
+        use Operation::{DeleteTimers, Erase, Remove, Restore};
+        let destroys = matches!(Operation::of(method), Some(Remove | Erase | Restore | DeleteTimers));
+        if destroys || method == INIT { Self::Destroy } else { Self::Use }
+    }
 }
 
 /// Why a name stands for no class of the cluster.
@@ -75,60 +92,52 @@ impl Interfaces {
     /// of a class of the cluster, or else that of a ready-made class, or else `name` itself.
     ///
     /// # Errors
-    /// If several classes have that short name, and none is preferred.
-    pub fn resolve<'a>(&'a self, name: &'a str, prefer: Prefer) -> Result<&'a str, NameError> {
+    /// If the short name is ambiguous.
+    pub fn resolve<'a>(&'a self, name: &'a str, intent: Intent) -> Result<&'a str, NameError> {
         if name.contains('.') || self.get(name).is_some() {
             return Ok(name);
         }
-        let built_in = builtin::class_names().find(|it| short(it).eq_ignore_ascii_case(name));
-        if let (Prefer::BuiltIn, Some(class)) = (prefer, built_in) {
-            return Ok(class);
-        }
-        if let (Prefer::First, Some(class)) = (prefer, self.kept.get(name)) {
-            return Ok(class);
-        }
         // A class that has moved to another module counts once.
-        let matching = self.all().filter_map(|Interface { class, .. }| {
+        let fitting = Vec::from_iter(self.all().filter_map(|Interface { class, .. }| {
             let mut names = std::iter::once(class.as_str()).chain(self.former_names(class));
             names.find(|it| short(it) == name)
-        });
-        match (matching.collect::<Vec<_>>().as_slice(), prefer) {
-            ([], _) => Ok(READY_MADE.into_iter().find(|it| short(it) == name).unwrap_or(name)),
-            ([class], _) | ([class, ..], Prefer::First) => Ok(class),
-            (all, Prefer::Nothing | Prefer::BuiltIn) => Err(NameError::Ambiguous {
-                name: name.into(),
-                candidates: all.iter().map(|it| (*it).into()).collect(),
-            }),
+        }));
+        if fitting.is_empty() {
+            return Ok(READY_MADE.into_iter().find(|it| short(it) == name).unwrap_or(name));
         }
+        let may_choose = intent == Intent::Use || fitting.len() == 1;
+        let meant = fitting.iter().copied().find(|it| may_choose && self.has_short_name(it));
+        meant.ok_or_else(|| NameError::Ambiguous {
+            name: name.into(),
+            candidates: fitting.iter().map(|it| (*it).into()).collect(),
+        })
     }
 
     /// Returns the class with a name that may lack its module.
     ///
     /// # Errors
-    /// If the cluster has no such class, or several.
-    pub fn find(&self, name: &str, prefer: Prefer) -> Result<&Interface, NameError> {
-        let dotted = self.resolve(name, prefer)?;
+    /// If the cluster has no such class, or the short name is ambiguous.
+    pub fn find(&self, name: &str, intent: Intent) -> Result<&Interface, NameError> {
+        let dotted = self.resolve(name, intent)?;
         self.get(dotted).ok_or_else(|| {
             if READY_MADE.contains(&dotted) {
-                return NameError::NotAdded(short(dotted).into());
+                return NameError::NotAdded(self.shortest_name(dotted, Intent::Use).into());
             }
-            let known = self.all().map(|it| it.class_name().into()).collect();
-            NameError::Unknown { name: name.into(), known }
+            let known = self.all().map(|it| self.shortest_name(&it.class, Intent::Use).into());
+            NameError::Unknown { name: name.into(), known: known.collect() }
         })
     }
 
-    /// Returns what [`Interfaces::kept`] must be after a change to `next`, so that each short name
-    /// means the same class for as long as that has the name.
+    /// Returns the name to show for a dotted one: its short form if that leads back to the class.
     #[must_use]
-    pub fn kept_in(&self, next: &Self) -> BTreeMap<String, String> {
-        let names = self.all().map(|it| &it.class).chain(self.renamed.keys());
-        let kept = names.map(|name| short(name)).filter_map(|name| {
-            let class = &next.get(&self.find(name, Prefer::First).ok()?.class)?.class;
-            let is_taken = next.find(name, Prefer::First).is_ok_and(|it| it.class != *class);
-            let mut names = std::iter::once(class.as_str()).chain(next.former_names(class));
-            (is_taken && names.any(|it| short(it) == name)).then(|| (name.into(), class.clone()))
-        });
-        kept.collect()
+    pub fn shortest_name<'a>(&self, class: &'a str, intent: Intent) -> &'a str {
+        if self.resolve(short(class), intent) == Ok(class) { short(class) } else { class }
+    }
+
+    /// Applies [`has_short_name`] to these classes.
+    #[must_use]
+    pub fn has_short_name(&self, name: &str) -> bool {
+        has_short_name(name, self.own.iter().map(|it| it.class.as_str()), &self.renamed)
     }
 
     /// Encodes this as a [`Code`] with only interfaces. The other names follow it, if there are any.
@@ -154,6 +163,24 @@ impl Interfaces {
     }
 }
 
+/// Returns whether the last part of a dotted name means that class.
+///
+/// No other class of the user may have the same last part, in its present name or in a former one.
+/// `own` and `renamed` are as in [`Interfaces`].
+#[must_use]
+pub fn has_short_name<'a>(
+    name: &str,
+    own: impl Iterator<Item = &'a str>,
+    renamed: &'a BTreeMap<String, String>,
+) -> bool {
+    let class = renamed.get(name).map_or(name, String::as_str);
+    let short_name = short(name);
+    let former = renamed.iter().map(|(former, present)| (former.as_str(), present.as_str()));
+    !own.map(|present| (present, present)).chain(former).any(|(other_name, other)| {
+        short(other_name) == short_name && other != class && !other.starts_with(PACKAGE_PREFIX)
+    })
+}
+
 fn short(class: &str) -> &str {
     class.rsplit('.').next().unwrap_or(class)
 }
@@ -162,8 +189,10 @@ fn short(class: &str) -> &str {
 mod tests {
     use super::*;
 
+    const JOBS: &str = "concoord.object.jobs.Jobs";
+
     fn cluster() -> Interfaces {
-        let own = ["a.Item", "b.Item", "a.Lock", "chat.Channel", "new.Cart"];
+        let own = ["a.Item", "b.Item", "a.Lock", "chat.Channel", "new.Cart", JOBS, "a.Jobs"];
         let renamed = [("chat.Room", "chat.Channel"), ("old.Cart", "new.Cart")];
         Interfaces {
             own: own.map(|class| Interface { class: class.into(), ..Interface::default() }).into(),
@@ -175,7 +204,7 @@ mod tests {
     #[test]
     fn short_name_means_the_only_class_that_has_or_had_it() {
         let cluster = cluster();
-        for prefer in [Prefer::Nothing, Prefer::BuiltIn, Prefer::First] {
+        for intent in [Intent::Use, Intent::Destroy] {
             for (name, dotted) in [
                 ("Channel", "chat.Channel"),
                 ("Room", "chat.Room"),
@@ -186,41 +215,49 @@ mod tests {
                 ("Unknown", "Unknown"),
                 ("", ""),
             ] {
-                assert_eq!(cluster.resolve(name, prefer), Ok(dotted));
+                assert_eq!(cluster.resolve(name, intent), Ok(dotted));
             }
         }
         assert_eq!(cluster.get("chat.Room").unwrap().class, "chat.Channel");
     }
 
     #[test]
-    fn name_of_several_classes_needs_a_preference() {
+    fn class_of_the_user_comes_first_unless_objects_are_destroyed() {
         let cluster = cluster();
-        let error = cluster.resolve("Item", Prefer::BuiltIn).unwrap_err();
-        assert_eq!(error.to_string(), "Item is ambiguous: write a.Item or b.Item");
-        assert_eq!(cluster.resolve("Item", Prefer::First), Ok("a.Item"));
-        assert_eq!(cluster.resolve("Lock", Prefer::First), Ok("a.Lock"));
-        assert_eq!(cluster.resolve("Lock", Prefer::BuiltIn), Ok(builtin::LOCK));
-        assert_eq!(cluster.resolve("lock", Prefer::BuiltIn), Ok(builtin::LOCK));
-        assert!(cluster.resolve("Lock", Prefer::Nothing).is_err());
+        for (name, own, other) in [("Lock", "a.Lock", builtin::LOCK), ("Jobs", "a.Jobs", JOBS)] {
+            assert_eq!(cluster.resolve(name, Intent::Use), Ok(own));
+            let error = cluster.resolve(name, Intent::Destroy).unwrap_err().to_string();
+            assert!(error.contains(own) && error.contains(other), "{error}");
+        }
     }
 
     #[test]
-    fn short_name_stays_with_its_class_when_another_one_gets_it() {
-        let (before, mut after) = (cluster(), cluster());
-        for class in ["late.Map", "late.Room", "late.New"] {
-            after.own.insert(0, Interface { class: class.into(), ..Interface::default() });
+    fn short_name_of_two_classes_of_the_user_is_refused() {
+        let mut cluster = cluster();
+        let error = cluster.resolve("Item", Intent::Use).unwrap_err();
+        assert_eq!(error.to_string(), "Item is ambiguous: write a.Item or b.Item");
+        cluster.own.push(Interface { class: "inn.Room".into(), ..Interface::default() });
+        assert!(cluster.resolve("Room", Intent::Use).is_err());
+        assert!(!cluster.has_short_name("inn.Room") && !cluster.has_short_name("chat.Room"));
+        assert!(cluster.has_short_name("chat.Channel"));
+    }
+
+    #[test]
+    fn shown_name_leads_back_to_its_class() {
+        let cluster = cluster();
+        for intent in [Intent::Use, Intent::Destroy] {
+            for interface in cluster.all() {
+                let shown = cluster.shortest_name(&interface.class, intent);
+                assert_eq!(cluster.find(shown, intent), Ok(interface));
+            }
         }
-        after.kept = before.kept_in(&after);
-        for (name, class) in
-            [("Map", "concoord.object.map.Map"), ("Room", "chat.Channel"), ("New", "late.New")]
-        {
-            assert_eq!(after.find(name, Prefer::First).unwrap().class, class);
-        }
-        let given_up =
-            Interfaces { renamed: BTreeMap::new(), kept: BTreeMap::new(), ..after.clone() };
-        assert!(!after.kept_in(&given_up).contains_key("Room"));
-        let unchanged = Interfaces { kept: BTreeMap::new(), ..after.clone() };
-        assert_eq!(after.kept_in(&unchanged), after.kept);
-        assert_eq!(Interfaces::from_value(&after.clone().into_value()), Some(after));
+        assert_eq!(cluster.shortest_name("a.Lock", Intent::Use), "Lock");
+        assert_eq!(cluster.shortest_name("new.Cart", Intent::Destroy), "Cart");
+    }
+
+    #[test]
+    fn encoding_keeps_all_names() {
+        let cluster = Interfaces { kept: [("Item".into(), "b.Item".into())].into(), ..cluster() };
+        assert_eq!(Interfaces::from_value(&cluster.clone().into_value()), Some(cluster));
     }
 }

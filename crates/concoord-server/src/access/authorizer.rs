@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use concoord_auth::{Identity, MissingRight, Right, Scope, SessionPasswords};
+use concoord_auth::{Identity, MissingRight, NamedClass, Right, Scope, SessionPasswords};
 use concoord_protocol::call::{
     Access, Call, ObjectName, Outcome, Refusal, SessionId, SessionPassword,
 };
@@ -334,7 +334,7 @@ impl Authorizer {
     fn check_names(
         &self,
         object: &ObjectName,
-        check: impl Fn(&str) -> Result<(), MissingRight>,
+        check: impl Fn(NamedClass<'_>) -> Result<(), MissingRight>,
     ) -> Result<(), Denial> {
         // Limit the length of the names first: a denial copies them into the audit log.
         if object.name.len().max(object.class.len()) > NAME_BYTES_MAX {

@@ -13,7 +13,7 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 
-use concoord_auth::{Right, Rights};
+use concoord_auth::{NamedClass, Right, Rights};
 use concoord_protocol::call::{Call, ObjectName, Outcome, Refusal};
 use concoord_protocol::message::{Answer, Request};
 use concoord_protocol::operation::Operation;
@@ -82,8 +82,8 @@ impl Listings {
     fn read(&self, mut listing: Listing) -> Request {
         let (class, after) = listing.search.position();
         let start = self.replica.with_names(class, |names| {
-            let start = |class| {
-                let methods = revealing_methods(class).iter();
+            let start = |class: NamedClass<'_>| {
+                let methods = revealing_methods(class.dotted).iter();
                 methods.filter_map(|method| self.rights.next_start(class, after, method)).min()
             };
             names.filter_map(start).min()
@@ -124,9 +124,9 @@ impl Listings {
 
     fn is_readable(&self, ObjectName { class, name }: &ObjectName) -> bool {
         self.replica.with_names(class, |names| {
-            let is_allowed = |class: &&str| {
-                let mut methods = revealing_methods(class).iter();
-                methods.any(|method| self.rights.allows(Right::Read, class, name, method))
+            let is_allowed = |class: &NamedClass<'_>| {
+                let mut methods = revealing_methods(class.dotted).iter();
+                methods.any(|method| self.rights.allows(Right::Read, *class, name, method))
             };
             names.filter(is_allowed).count() > 0
         })

@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use concoord_auth::{Identity, Right};
 use concoord_protocol::call::{ObjectName, Outcome, Refusal};
-use concoord_protocol::classes::{Interfaces, Prefer};
+use concoord_protocol::classes::{Intent, Interfaces};
 use concoord_protocol::history_query::{HistoryStatus, Page, Query, no_history};
 use concoord_protocol::limits::NAME_BYTES_MAX;
 use concoord_protocol::operation::Operation;
@@ -114,15 +114,15 @@ impl HistoryReaders {
             }
             _ => None,
         };
-        Ok(Selection { query, renamed: interfaces.renamed, rights })
+        Ok(Selection { query, classes: interfaces, rights })
     }
 
     /// Returns the present name of a class. An unknown dotted name may be that of a removed one.
     fn dotted(&self, class: &str, interfaces: &Interfaces) -> Result<String, Refusal> {
         if class.is_empty() || class.contains('.') {
-            return Ok(self.replica.with_names(class, |names| names.take(1).collect()));
+            return Ok(self.replica.with_names(class, |names| names.take(1).map(|it| it.dotted).collect()));
         }
-        let found = interfaces.find(class, Prefer::BuiltIn);
+        let found = interfaces.find(class, Intent::Use);
         found.map(|it| it.class.clone()).map_err(|it| Refusal::NoSuchObject(it.to_string()))
     }
 

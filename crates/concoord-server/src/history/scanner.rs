@@ -1,11 +1,11 @@
 //! Finds the records of one page.
 
-use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-use concoord_auth::{Right, Rights};
+use concoord_auth::{NamedClass, Right, Rights};
 use concoord_core::format::history_block::{FilterKey, Index};
+use concoord_protocol::classes::Interfaces;
 use concoord_protocol::history::{Act, Position, Record, split};
 use concoord_protocol::history_query::{PAGE_RECORDS_MAX, Page, Query, following, previous};
 use concoord_protocol::operation::Operation;
@@ -23,8 +23,8 @@ const PAGE_BYTES_MAX: usize = 512 << 10;
 pub(super) struct Selection {
     /// Its class has the present dotted name.
     pub(super) query: Query,
-    /// The present name for each former name of a class.
-    pub(super) renamed: BTreeMap<String, String>,
+    /// The classes of the cluster, with their former names.
+    pub(super) classes: Interfaces,
     /// `None` if the client may read all records.
     pub(super) rights: Option<Rights>,
 }
@@ -32,8 +32,7 @@ pub(super) struct Selection {
 impl Selection {
     /// Returns the present name of a class, and then its former ones.
     fn names<'a>(&'a self, class: &'a str) -> impl Iterator<Item = &'a str> {
-        let former = self.renamed.iter().filter(move |(_, present)| *present == class);
-        std::iter::once(class).chain(former.map(|(former, _)| former.as_str()))
+        std::iter::once(class).chain(self.classes.former_names(class))
     }
 
     /// Returns lists of keys. A block is of interest if it has a key of each list.
@@ -74,12 +73,16 @@ impl Selection {
         if name.as_ref().is_some_and(|name| name != act.name) {
             return None;
         }
-        let class = self.renamed.get(act.class).map_or(act.class, String::as_str);
+        let class = self.classes.renamed.get(act.class).map_or(act.class, String::as_str);
         let allows = |rights: &Rights| {
             let method = Operation::ReadHistory.method();
             // An upgrade or a whole transaction belongs to no object.
             !class.is_empty()
-                && self.names(class).any(|it| rights.allows(Right::Admin, it, act.name, method))
+                && self.names(class).any(|dotted| {
+                    let has_short_name = self.classes.has_short_name(dotted);
+                    let class = NamedClass { dotted, has_short_name };
+                    rights.allows(Right::Admin, class, act.name, method)
+                })
         };
         let is_selected = wanted.as_ref().is_none_or(|wanted| wanted == class)
             && self.positions().contains(&record.position)

@@ -88,6 +88,14 @@ impl LocalReplica {
         checked.await?
     }
 
+    /// Returns whether the last part of a dotted name means that class, as in the rights of tokens.
+    ///
+    /// # Errors
+    /// [`Error::Closed`].
+    pub async fn has_short_name(&self, name: &'static str) -> Result<bool, Error> {
+        self.ask(move |replica, _| replica.has_short_name(name)).await
+    }
+
     /// Adds a request that the front end has refused to the audit log, with the name of its client.
     pub async fn record_refusal(&self, from: IpAddr, client: Option<String>, reason: String) {
         // A replica that has ended has no log.

@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use concoord_auth::NamedClass;
 use concoord_core::replica::Replica;
 use concoord_protocol::activity::Activity;
 use concoord_protocol::call::{Access, Call, Origin, Outcome, SessionId};
@@ -87,9 +88,15 @@ impl ReplicaHandle {
     pub(crate) fn with_names<T>(
         &self,
         class: &str,
-        read: impl FnOnce(&mut dyn Iterator<Item = &str>) -> T,
+        read: impl FnOnce(&mut dyn Iterator<Item = NamedClass<'_>>) -> T,
     ) -> T {
-        read(&mut self.replica.borrow().names_of(class))
+        let replica = self.replica.borrow();
+        let named = |dotted| NamedClass { dotted, has_short_name: replica.has_short_name(dotted) };
+        read(&mut replica.names_of(class).map(named))
+    }
+
+    pub(crate) fn has_short_name(&self, name: &str) -> bool {
+        self.replica.borrow().has_short_name(name)
     }
 
     pub(crate) fn interfaces(&self) -> Interfaces {

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use concoord_auth::{
-    ClusterKey, Identity, KeyRing, Pattern, Right, Rights, TOKEN_BYTES_MAX, Token, TokenError,
+    ClusterKey, Identity, KeyRing, NamedClass, Pattern, Right, Rights, TOKEN_BYTES_MAX, Token, TokenError,
     announced_bytes,
 };
 use jiff::Timestamp;
@@ -70,9 +70,10 @@ fn copied(text: &[u8]) {
 fn refused(object: &[u8]) {
     let Ok(object) = str::from_utf8(object) else { return };
     let client: Identity = "client web".parse().unwrap();
-    let refusal = client.check(Right::Call, "booking.Booking", object, "book").unwrap_err();
+    let class = NamedClass { dotted: "booking.Booking", has_short_name: false };
+    let refusal = client.check(Right::Call, class, object, "book").unwrap_err();
     let pattern: Pattern = refusal.command.split('\'').nth(1).unwrap().parse().unwrap();
     let rights = Rights::default().with(Right::Call, pattern);
-    assert!(rights.allows(Right::Call, "booking.Booking", object, "book"));
-    assert!(!rights.allows(Right::Call, "booking.Booking", &format!("{object}x"), "book"));
+    assert!(rights.allows(Right::Call, class, object, "book"));
+    assert!(!rights.allows(Right::Call, class, &format!("{object}x"), "book"));
 }

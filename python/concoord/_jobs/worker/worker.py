@@ -231,7 +231,7 @@ class Worker:
                 "worker again"
             ) from None
         except AccessDeniedError as error:
-            right = f"--call Jobs/{self._client.name}"
+            right = f"--call {self._client.class_name}/{self._client.name}"
             raise AccessDeniedError(f"{error}. The token of a job worker needs {right}") from None
 
     async def _call(self, method: str, *args: Any) -> Any:

@@ -4,7 +4,7 @@ use concoord::{Client, EventKeys, EventOptions, EventsError, ObjectName, Value};
 use concoord_json::{AsJson, arguments};
 use concoord_server::observe::escape;
 
-use crate::cluster_classes::{dotted, interfaces};
+use crate::cluster_classes::{dotted, interfaces, shown_object};
 use crate::exit::{Exit, Failure};
 use crate::output::{note, say_json_line};
 
@@ -34,14 +34,16 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(client: &Client, options: &Options, as_json: bool) -> Result<(), Failure> {
-    let class = dotted(&options.class, || interfaces(client))?;
+    let names = interfaces(client)?;
+    let class = dotted(&options.class, || Ok(names.clone()))?;
     let object = ObjectName { class, name: options.name.clone() };
     let prefix = options.prefix.clone().map(|prefix| EventKeys::Prefix(Value::Str(prefix)));
     let keys = options.map_key.clone().map(EventKeys::Key).or(prefix).unwrap_or_default();
     let (events, source) = if options.all {
         (client.class_events(&object.class, options.after)?, object.class)
     } else {
-        (client.events(&object, &EventOptions { after: options.after, keys })?, object.to_string())
+        let events = client.events(&object, &EventOptions { after: options.after, keys })?;
+        (events, shown_object(&object, &names))
     };
     // A script may wait for this line before it makes calls.
     note(escape::line(&format!("reading the events of {source} after {}", events.position())));

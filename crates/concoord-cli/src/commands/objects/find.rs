@@ -159,7 +159,7 @@ pub(crate) fn run(client: &Client, options: &Options, as_json: bool) -> Result<(
 /// `Order.by_customer`.
 fn whole_search(client: &Client, searched: &str) -> Result<Find, Failure> {
     let classes = interfaces(client)?;
-    let is_class = classes.own.iter().any(|it| it.class == searched);
+    let is_class = classes.get(searched).is_some();
     Ok(match searched.rsplit_once('.') {
         Some((class, index)) if !is_class => Find::new(&dotted(class, || Ok(classes))?, index, []),
         _ => Find::in_class(&dotted(searched, || Ok(classes))?),

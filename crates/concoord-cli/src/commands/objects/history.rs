@@ -10,6 +10,7 @@ use concoord::{Client, Error, Refusal};
 
 use self::history_source::Source;
 use self::history_table::{Printer, has_holders, is_acquisition};
+use crate::cluster_classes::interfaces;
 use crate::exit::{Exit, Failure};
 use crate::options::typed_time::time_ms;
 use crate::output::note;
@@ -59,7 +60,7 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(client: &Client, options: &Options, json: bool) -> Result<(), Failure> {
-    let mut printer = Printer::new(json, options.name.is_none());
+    let mut printer = Printer::new(json, options.name.is_none(), interfaces(client)?);
     print(&mut Source::new(client), options, &mut printer).map_err(|error| {
         let is_off = matches!(&error, Error::Raised(exception) if is_no_history(exception));
         if is_off { Failure { exit: Exit::Refused, ..error.into() } } else { error.into() }

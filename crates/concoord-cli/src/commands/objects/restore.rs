@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use concoord::Client;
-use concoord_protocol::classes::Prefer;
+use concoord_protocol::classes::Intent;
 use concoord_protocol::code::Direction;
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
@@ -87,7 +87,7 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     let (code, interfaces) =
         (cluster_classes::code(target.client)?, cluster_classes::interfaces(target.client)?);
-    let class = interfaces.find(&options.class, Prefer::BuiltIn)?.class.clone();
+    let class = interfaces.find(&options.class, Intent::Destroy)?.class.clone();
     let module = class.strip_prefix("concoord.object.").and_then(|it| it.split('.').next());
     if !code.has(&class) || module.is_some_and(|it| INTERWOVEN.contains(&it)) {
         let text = format!(

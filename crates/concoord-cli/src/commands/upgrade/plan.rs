@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use concoord_protocol::builtin;
-use concoord_protocol::classes::{ClassChanges, ClassList, Interfaces, Prefer};
+use concoord_protocol::classes::{ClassChanges, ClassList, Intent, Interfaces};
 use concoord_protocol::code::{Code, UpgradeError};
 
 use crate::commands::replica::check_spelling;
@@ -62,11 +62,11 @@ impl Plan {
 
         let mut plan = Self { hosted: cluster.code.classes(), ..Self::default() };
         for name in options.remove {
-            plan.remove(names.resolve(name, Prefer::Nothing)?, options.delete_objects, cluster)?;
+            plan.remove(names.resolve(name, Intent::Destroy)?, options.delete_objects, cluster)?;
         }
         let mut old_names = Vec::new();
         for (old, new) in options.rename {
-            let old = names.resolve(old, Prefer::Nothing)?;
+            let old = names.resolve(old, Intent::Use)?;
             old_names.push(old);
             // A short new name stays in the module of the old one.
             match old.rsplit_once('.').filter(|_| !new.contains('.')) {
@@ -75,7 +75,7 @@ impl Plan {
             }
         }
         for name in options.classes {
-            let name = names.resolve(name, Prefer::Nothing)?;
+            let name = names.resolve(name, Intent::Use)?;
             if !old_names.contains(&name) {
                 plan.add_or_update(name, cluster)?;
             }

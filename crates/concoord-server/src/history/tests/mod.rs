@@ -3,6 +3,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use concoord_auth::{Right, Rights};
+use concoord_protocol::classes::Interfaces;
 use concoord_protocol::call::{CallId, EncodedOrigin, ObjectName, Origin};
 use concoord_protocol::history::{Act, Batch, Caller, Kept, Position, Record};
 use concoord_protocol::history_query::{Page, Query};
@@ -49,7 +50,8 @@ async fn read_as(history: &History, mut query: Query, rights: Option<Rights>) ->
     let (mut entries, mut is_lost) = (Vec::new(), false);
     loop {
         let renamed = [("old.Name".into(), "new.Name".into())].into();
-        let selection = Selection { query: query.clone(), renamed, rights: rights.clone() };
+        let classes = Interfaces { renamed, ..Interfaces::default() };
+        let selection = Selection { query: query.clone(), classes, rights: rights.clone() };
         let page = history.read(selection).await.unwrap();
         assert!(page.records().all(|it| it.act.class == "new.Name"));
         entries.extend(page.records().map(|it| it.position.index));

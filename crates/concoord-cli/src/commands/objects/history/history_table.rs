@@ -6,6 +6,7 @@ use concoord::{ObjectName, Value};
 use concoord_core::builtin::repr;
 use concoord_json::{record_to_json, to_json};
 use concoord_protocol::builtin::{self, Role};
+use concoord_protocol::classes::Interfaces;
 use concoord_protocol::history::OMISSION;
 use concoord_protocol::operation::Operation;
 use concoord_server::date::timestamp;
@@ -14,6 +15,7 @@ use jiff::ZonedDateTime;
 use jiff::tz::TimeZone;
 use serde_json::Value as Json;
 
+use crate::cluster_classes::shown_object;
 use crate::output::{note, say, say_json_line};
 
 /// A longer cell does not widen its column.
@@ -29,6 +31,7 @@ type Row = [String; COLUMNS];
 pub(super) struct Printer {
     is_json: bool,
     shows_objects: bool,
+    classes: Interfaces,
     zone: TimeZone,
     /// They only grow, so that later rows stay aligned as far as possible.
     widths: [usize; COLUMNS],
@@ -38,9 +41,9 @@ pub(super) struct Printer {
 }
 
 impl Printer {
-    pub(super) fn new(is_json: bool, shows_objects: bool) -> Self {
+    pub(super) fn new(is_json: bool, shows_objects: bool, classes: Interfaces) -> Self {
         let (zone, widths) = (TimeZone::system(), [0; COLUMNS]);
-        Self { is_json, shows_objects, zone, widths, has_printed: false, is_open: true }
+        Self { is_json, shows_objects, classes, zone, widths, has_printed: false, is_open: true }
     }
 
     pub(super) const fn is_open(&self) -> bool {
@@ -116,7 +119,7 @@ impl Printer {
         };
         let object = match act.class {
             "" => "-".into(),
-            class => ObjectName { class: class.into(), name: act.name.into() }.to_string(),
+            class => shown_object(&ObjectName { class: class.into(), name: act.name.into() }, &self.classes),
         };
         let inside = if record.parent.is_some() { "↳ " } else { "" };
         let undone = if act.is_undone { " (undone)" } else { "" };

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use concoord::{Arguments, Value};
-use concoord_protocol::classes::{ClassChanges, Interfaces, Prefer};
+use concoord_protocol::classes::{ClassChanges, Intent, Interfaces};
 use concoord_protocol::code::{Code, Direction, Migration, UpgradeId, UpgradeOptions};
 use concoord_protocol::item_key::{self, ITEM_KEY, ItemKey};
 use concoord_protocol::limits::ARGUMENT_BYTES_MAX;
@@ -50,7 +50,7 @@ impl Selected {
         }
         let old = backup.snapshot.summary().map_err(Failure::failed)?;
         let present_name =
-            |name: &String| Some(interfaces.find(name, Prefer::BuiltIn).ok()?.class.clone());
+            |name: &String| Some(interfaces.find(name, Intent::Use).ok()?.class.clone());
         let names =
             old.code.classes().into_iter().filter_map(|it| Some((it.clone(), present_name(&it)?)));
         let renamed = BTreeMap::from_iter(names.filter(|(old, new)| old != new));
