@@ -47,11 +47,10 @@ pub(crate) struct Bucket {
 impl Bucket {
     pub(crate) fn open(bucket: &str, prefix: &str, interrupt: Interrupt) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let system = runtime.block_on(SystemAccess::load()).map_err(io::Error::other)?;
         // Continue even if this host has no trusted TLS certificates: a bucket at an `http://`
         // endpoint does not need any.
-        let system = SystemAccess::new();
-        let lacks_authorities = system.is_err();
-        let system = system.unwrap_or_else(|_| SystemAccess::without_authorities());
+        let lacks_authorities = !system.has_host_authorities();
         let keys = Arc::new(Keys::new(&system));
         let builder = runtime
             .block_on(settings::builder(&system, bucket))?

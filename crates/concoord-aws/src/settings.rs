@@ -39,6 +39,15 @@ impl Settings {
             .or_else(|| Some(self.profile.as_ref()?.get(name)?.to_owned()))
     }
 
+    /// Returns a setting that the profile has for one service, in an indented line below a line such as
+    /// `s3 =`.
+    #[must_use]
+    pub fn of_service(&self, service: &str, name: &str) -> Option<&str> {
+        let lines = self.profile.as_ref()?.get(service)?.lines();
+        let mut pairs = lines.filter_map(|line| line.split_once('='));
+        pairs.rfind(|(found, _)| found.trim() == name).map(|(_, value)| value.trim())
+    }
+
     /// Whether that setting is `true`.
     #[must_use]
     pub fn is_on(&self, name: &str) -> bool {

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::error::Error;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,12 +14,14 @@ use http::{Request, Response, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::handshake;
 use hyper::rt::{Read, Write};
-use hyper_rustls::{ConfigBuilderExt, HttpsConnector};
+use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::proxy::matcher::Intercept;
 use reqsign_core::crypto::CryptoProvider;
 use reqsign_core::{CommandExecute, CommandOutput, Context, FileRead, HttpSend, StaticEnv};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -26,6 +29,7 @@ use tower_service::Service;
 
 use crate::error_text::with_causes;
 use crate::proxy::find_proxy;
+use crate::settings::Settings;
 
 /// Maximum size of a response. A page of 300 records with a hundred values each is smaller.
 const BODY_BYTES_MAX: usize = 4 << 20;
@@ -42,6 +46,8 @@ type Exchanged = Result<Response<Bytes>, Box<dyn Error + Send + Sync>>;
 #[derive(Clone, Debug)]
 pub struct SystemAccess {
     tls: Arc<ClientConfig>,
+    has_host_authorities: bool,
+    bundle: Arc<[CertificateDer<'static>]>,
     uses_proxies: bool,
 }
 
@@ -52,24 +58,40 @@ fn tls_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
 }
 
 impl SystemAccess {
-    /// Loads the certificate authorities of the host.
+    /// Loads the certificate authorities of the host, and those of the setting `ca_bundle`. There may be
+    /// none: keys from files and endpoints with `http://` need none.
     ///
     /// # Errors
-    /// If there are none.
-    pub fn new() -> Result<Self, String> {
-        let tls = tls_builder()
-            .with_native_roots()
-            .map_err(|error| format!("{error}: install ca-certificates"))?
-            .with_no_client_auth();
-        Ok(Self { tls: Arc::new(tls), uses_proxies: true })
+    /// If the file that `ca_bundle` names is missing or invalid.
+    pub async fn load() -> Result<Self, String> {
+        let mut roots = RootCertStore::empty();
+        let settings = Settings::load(&Self::trusting(roots.clone()).context()).await;
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        let has_host_authorities = !roots.is_empty();
+        let bundle = match settings.get("ca_bundle").filter(|path| !path.is_empty()) {
+            Some(path) => add_bundle(Path::new(&path), &mut roots).map_err(|error| {
+                format!("{path}, which AWS_CA_BUNDLE or the profile's ca_bundle names: {error}")
+            })?,
+            None => Vec::new(),
+        };
+        Ok(Self { has_host_authorities, bundle: bundle.into(), ..Self::trusting(roots) })
     }
 
-    /// Returns an access that trusts no server. Keys from files and from the host need none.
+    /// Whether the host has certificate authorities of its own.
     #[must_use]
-    pub fn without_authorities() -> Self {
-        let tls =
-            tls_builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth();
-        Self { tls: Arc::new(tls), uses_proxies: true }
+    pub const fn has_host_authorities(&self) -> bool {
+        self.has_host_authorities
+    }
+
+    /// Returns the certificate authorities of the setting `ca_bundle`.
+    #[must_use]
+    pub fn bundle(&self) -> &[CertificateDer<'static>] {
+        &self.bundle
+    }
+
+    fn trusting(roots: RootCertStore) -> Self {
+        let tls = Arc::new(tls_builder().with_root_certificates(roots).with_no_client_auth());
+        Self { tls, has_host_authorities: false, bundle: Arc::default(), uses_proxies: true }
     }
 
     pub(crate) fn without_proxies(&self) -> Self {
@@ -141,6 +163,23 @@ impl SystemAccess {
             }
         }
     }
+}
+
+/// Adds the certificates of a PEM file to `roots`, and returns them.
+fn add_bundle(
+    path: &Path,
+    roots: &mut RootCertStore,
+) -> Result<Vec<CertificateDer<'static>>, Box<dyn Error>> {
+    let bytes = std::fs::read(concoord_os::expand_home(path))?;
+    let text = concoord_os::decode_text(&bytes)?;
+    let bundle = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>()?;
+    if bundle.is_empty() {
+        return Err("it has no certificate in the PEM format".into());
+    }
+    for certificate in &bundle {
+        roots.add(certificate.clone())?;
+    }
+    Ok(bundle)
 }
 
 /// Sends a request with `target` in its first line, and reads the response.

@@ -24,7 +24,10 @@ pub(crate) struct Aws {
 impl Aws {
     /// Reads the settings, like the tools of AWS.
     pub(crate) async fn new() -> Result<Self, String> {
-        let system = SystemAccess::new()?;
+        let system = SystemAccess::load().await?;
+        if !system.has_host_authorities() && system.bundle().is_empty() {
+            return Err("this host has no certificate authorities: install ca-certificates".into());
+        }
         let context = system.context();
         let Endpoint { url, signing_region } = Endpoint::new(&Settings::load(&context).await);
         let keys = KeySources::new(&system, Service::Route53);

@@ -64,7 +64,7 @@ pub(super) struct NoKeys(String);
 /// environment variables. A variable overrides the profile.
 pub(super) async fn builder(system: &SystemAccess, bucket: &str) -> io::Result<AmazonS3Builder> {
     let settings = Settings::load(&system.context()).await;
-    let mut builder = AmazonS3Builder::new().with_client_options(client_options(&settings)?);
+    let mut builder = AmazonS3Builder::new().with_client_options(client_options(system)?).with_virtual_hosted_style_request(is_virtual_hosted(&settings)?);
     let variables = env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let variables = variables.filter(|(name, _)| name.starts_with("AWS_"));
@@ -123,10 +123,22 @@ fn with_bucket(builder: AmazonS3Builder, bucket: &str) -> AmazonS3Builder {
     }
 }
 
-fn client_options(settings: &Settings) -> io::Result<ClientOptions> {
-    let Some(path) = settings.variable("AWS_CA_BUNDLE") else { return Ok(ClientOptions::new()) };
-    let certificates = Certificate::from_pem_bundle(&fs::read(path)?).map_err(io::Error::other)?;
-    Ok(certificates.into_iter().fold(ClientOptions::new(), ClientOptions::with_root_certificate))
+fn client_options(system: &SystemAccess) -> io::Result<ClientOptions> {
+    system.bundle().iter().try_fold(ClientOptions::new(), |options, authority| {
+        let authority = Certificate::from_der(authority).map_err(io::Error::other)?;
+        Ok(options.with_root_certificate(authority))
+    })
+}
+
+/// Whether the profile's `addressing_style` puts the bucket into the host name.
+fn is_virtual_hosted(settings: &Settings) -> io::Result<bool> {
+    match settings.of_service("s3", "addressing_style") {
+        Some("virtual") => Ok(true),
+        None | Some("path" | "auto") => Ok(false),
+        Some(other) => Err(io::Error::other(format!(
+            "the AWS profile has the addressing_style {other:?}: write virtual, path or auto"
+        ))),
+    }
 }
 
 /// Returns the text of the AWS configuration file that the environment variable `variable` names,
