@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from support.pages import blocks, run_program
 
-from concoord.exception import DuplicateError
+from concoord.exception import DuplicateError, RefusedError
 from concoord.testing import LocalObjects
 
 pytestmark = pytest.mark.pages
@@ -47,16 +47,18 @@ def test_csv_loader_loads_each_row_or_reports_it(capsys: pytest.CaptureFixture[s
     def loaded(content: bytes) -> dict[str, str]:
         Path("customers.csv").write_bytes(content)
         db = LocalObjects(sales["Customer"], sales["Order"])
-        exec(loader, {**sales, "db": db, "DuplicateError": DuplicateError})
+        exec(loader, {**sales, "db": db, "DuplicateError": DuplicateError, "RefusedError": RefusedError})
         return {name: db.get(sales["Customer"], name).email for name in db.names(sales["Customer"])}
 
-    saved = "\ufeffID, Email\r\n zoë , z@x \r\nzoë,again@x\r\nc2,\r\nc3,a@x,more\r\n\r\n,\r\n"
-    assert loaded(saved.encode() + b"c4,\xe9@x") == {"zoë": "z@x"}
-    assert re.findall(r"line (\d) is skipped", capsys.readouterr().out) == ["3", "4", "5", "8"]
-    assert loaded(b"email;note;id\na@x;b, c;c2\n") == {"c2": "a@x"}
-    assert loaded(b"id,email\nc2,a@x\nc3,A@x\nc4,b@x\n") == {"c2": "a@x", "c4": "b@x"}
-    assert capsys.readouterr().out == "c3 has the address of another one\n"
-    with pytest.raises(SystemExit, match="number"):
+    saved = "\ufeffid,email\r\nzoë,z@x\r\nzoë,again@x\r\nc2,\r\nc3,a@x,more\r\n\r\nc4,Z@x\r\n"
+    assert loaded(f"{saved}{'n' * 1100},n@x\nc5,b@x".encode()) == {"zoë": "z@x", "c5": "b@x"}
+    assert re.findall(r"^line (\d)", capsys.readouterr().out, re.MULTILINE) == [*"34578"]
+    for row in 'c2,a@x,"Ada', 'c2,"a@x,Ada', "c2,a@x," + "n" * 140_000:
+        with pytest.raises(SystemExit, match="the row after line 2 is invalid"):
+            loaded(f"id,email,name\nc1,e@x,Eve\n{row}\nc3,b@x,Bob\n".encode())
+    with pytest.raises(UnicodeDecodeError):
+        loaded(b"id,email\nc2,\xe9@x\n")
+    with pytest.raises(KeyError, match="id"):
         loaded(b"number,email\nc2,a@x\n")
 
 
