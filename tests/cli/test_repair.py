@@ -59,9 +59,9 @@ def test_objects_and_items_are_migrated_to_changed_and_renamed_classes(bank):
     bank.ask("upgrade", "savings.Wallet", "--rename", f"{ACCOUNT}=savings.Wallet")
     (bank.folder / "savings.py").unlink()
     words = "objects", "restore", "Wallet", "--stdin", "--backup=backup", "-b", bank.bootstrap
-    process = bank.spawn("repair", *bank.program, *words)
+    process = bank.spawn("repair", *bank.program, *words, "--skip-missing")
     assert process.communicate("a\n\nnew\n")[0] == '"a" is restored\n', bank.logs()
-    assert (process.returncode, '"new" is not in the backup' in bank.log("repair")) == (15, True)
+    assert (process.returncode, '"new" is not in the backup' in bank.log("repair")) == (0, True)
     assert bank["a"].summary() == (105, [7])
 
 

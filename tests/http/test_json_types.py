@@ -149,6 +149,7 @@ INVALID = [
     ("bytes", "?", ""),
     ("datetime", "2026-02-30T10:00:00", ""),
     ("by_int", {"1": "P"}, '["1"]'),
+    ("by_int", {"1": "1s", "1.0": "2s"}, '["1.0"]'),
     ("sequence", ["NaN"], "[0]"),
     ("sequence", [1234567890.123456789], "[0]"),
     ("int", 1e23, ""),
@@ -385,7 +386,7 @@ def test_command_converts_and_python_clients_are_not_checked(
     assert call("echo_point", "[[1, 2]]", "--plain").stdout == "[1.0,2.0]\n"
     assert call("echo_colour", '["red"]', "--plain", "--json").stdout == '{"returned":"red"}\n'
     failed = call("book", '{"entry": {"items": [{"amount": 0.5}]}}', "--class", "Shop")
-    assert failed.returncode == 7
+    assert failed.returncode == 2
     assert "entry.items[0].amount: expected an integer, not a number" in failed.stderr
     with concoord.connect(dev.bootstrap) as types:
         assert types.show_int("five") == "'five'"

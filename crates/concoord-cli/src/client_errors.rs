@@ -2,6 +2,7 @@
 
 use concoord::{Error, Exception, Value};
 use concoord_json::{exception_line, shortened};
+use concoord_protocol::json_mark::field_errors;
 use concoord_protocol::quota::is_quota_error;
 use concoord_server::observe::escape;
 
@@ -19,6 +20,7 @@ impl From<Error> for Failure {
             Error::Overloaded { .. } => Exit::NotReady,
             Error::TimedOut { .. } | Error::SessionExpired | Error::Interrupted => Exit::Unknown,
             Error::Raised(exception) if is_quota_error(exception) => Exit::Refused,
+            Error::Raised(exception) if field_errors(exception).is_some() => Exit::Usage,
             Error::Raised(_) => Exit::Raised,
             Error::Refused(_) | Error::FolderGone(_) | Error::Denied(_) | Error::Refusal(_) => {
                 Exit::Refused

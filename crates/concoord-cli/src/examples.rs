@@ -77,6 +77,7 @@ pub(crate) const EXAMPLES: &[(&str, &[Example])] = &[
                 "Pass arguments by name, and print the result as JSON",
                 "concoord call deposit '{\"amount\": 50}' --class Account --name alice --json",
             ),
+            ("Read the arguments from standard input", "concoord call deposit - --class Account"),
         ],
     ),
     (

@@ -6,7 +6,7 @@ mod transaction;
 use std::time::Duration;
 
 use concoord::{Arguments, CallOptions, Guard, Interface, Method, ObjectName, Value, WarnedResult};
-use concoord_json::convert_durations;
+use concoord_json::{convert_durations, float_texts};
 use concoord_os::parse_seconds;
 use concoord_protocol::builtin::{self, Declaration, SessionRule};
 use concoord_protocol::classes::Intent;
@@ -79,7 +79,8 @@ impl HttpCall {
             .map_err(|it| ProblemKind::BadRequest.with(it))?;
         // Built-in classes and edits have no annotations to which the worker could convert arguments.
         if builtin::interface(&interface.class).is_none() && method != Operation::Edit.method() {
-            JsonMark { is_plain: form == ResultForm::Plain, texts }.add_to(&mut arguments);
+            let is_plain = form == ResultForm::Plain;
+            JsonMark { is_plain, texts, float_texts: float_texts(text) }.add_to(&mut arguments);
         }
         let object = ObjectName { class: interface.class.clone(), name: name.unwrap_or_default() };
         Ok(Self {

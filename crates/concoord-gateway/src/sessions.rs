@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use concoord::tokio::Client;
 use concoord_auth::Token;
+use concoord_json::DistinctKeys;
 use concoord_os::parse_seconds;
 use serde_json::{Value as Json, json};
 
@@ -157,7 +158,8 @@ impl Drop for SessionInUse {
 fn parse_settings(body: &str) -> Option<(Duration, String)> {
     let mut ttl = TTL_SECONDS_DEFAULT;
     let mut label = "HTTP client".to_owned();
-    let settings = if body.trim().is_empty() { json!({}) } else { body.parse().ok()? };
+    let body = if body.trim().is_empty() { "{}" } else { body };
+    let DistinctKeys(settings) = serde_json::from_str(body).ok()?;
     for (name, value) in settings.as_object()? {
         match name.as_str() {
             "ttl" => {

@@ -45,25 +45,32 @@ fn tagged(integer: &str) -> String {
 
 /// Replaces each integer outside of strings for which `replacement` returns a text.
 fn replace(json: &str, replacement: impl Fn(&str) -> Option<String>) -> Cow<'_, str> {
-    let (mut replaced, mut copied, mut start) = (String::new(), 0, 0);
-    let (mut is_in_string, mut is_escaped) = (false, false);
-    // The added space ends the last word.
-    for (at, byte) in json.bytes().chain(*b" ").enumerate() {
-        is_in_string ^= byte == b'"' && !is_escaped;
-        is_escaped = byte == b'\\' && !is_escaped;
-        if is_in_string || !b",:[]{} \t\r\n".contains(&byte) {
-            continue;
-        }
-        let word = &json[start..at];
+    let (mut replaced, mut copied) = (String::new(), 0);
+    for (start, word) in words(json) {
         let digits = word.strip_prefix('-').unwrap_or(word);
         let is_integer = !digits.is_empty() && digits.bytes().all(|it| it.is_ascii_digit());
         if is_integer && let Some(text) = replacement(word) {
             replaced.extend([&json[copied..start], &text]);
-            copied = at;
+            copied = start + word.len();
         }
-        start = at + 1;
     }
     if copied == 0 { json.into() } else { (replaced + &json[copied..]).into() }
+}
+
+/// Returns the texts between the punctuation of JSON, each with its position. A string is one word.
+pub(crate) fn words(json: &str) -> impl Iterator<Item = (usize, &str)> {
+    let mut next_start = 0;
+    let (mut is_in_string, mut is_escaped) = (false, false);
+    // The added space ends the last word.
+    json.bytes().chain(*b" ").enumerate().filter_map(move |(at, byte)| {
+        is_in_string ^= byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        if is_in_string || !b",:[]{} \t\r\n".contains(&byte) {
+            return None;
+        }
+        let start = std::mem::replace(&mut next_start, at + 1);
+        Some((start, &json[start..at]))
+    })
 }
 
 #[cfg(test)]

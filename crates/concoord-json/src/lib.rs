@@ -9,6 +9,8 @@
 
 mod activity_json;
 mod complete;
+mod distinct_keys;
+mod float_texts;
 mod history_json;
 mod integers;
 mod output;
@@ -34,6 +36,8 @@ pub use self::activity_json::{
     FailedTimer, activity_to_json, archive_to_json, restrictions_to_json,
 };
 pub use self::complete::{fields, to_complete_json};
+pub use self::distinct_keys::DistinctKeys;
+pub use self::float_texts::float_texts;
 pub use self::history_json::{record_to_json, time_to_json};
 pub use self::integers::Integers;
 pub use self::output::{AsJson, exception_to_json, to_json};
@@ -69,7 +73,10 @@ const MESSAGE_CHARS_MAX: usize = 1000;
 /// # Errors
 /// For any other text. The message says what to write.
 pub fn arguments(text: &str) -> Result<Arguments, String> {
-    let json = parse(text, |error| {
+    let DistinctKeys(json) = parse(text, |error| {
+        if error.is_data() {
+            return format!("the arguments are ambiguous: {error}");
+        }
         format!("the arguments are not valid JSON ({error}): write an array such as '[1, \"a\"]'")
     })?;
     let written = text.trim();

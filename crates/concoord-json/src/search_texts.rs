@@ -5,7 +5,7 @@
 //! stored keys.
 
 use concoord_protocol::value::Value;
-use serde_json::Value as Json;
+use serde_json::value::RawValue;
 
 /// A parsed `where` option. The search keeps only the objects that a second index finds with these
 /// values.
@@ -22,9 +22,7 @@ pub struct Condition {
 /// # Errors
 /// If the text is not a JSON array.
 pub fn any_of(text: &str) -> Result<Value, &'static str> {
-    let items: Vec<Json> =
-        serde_json::from_str(text).map_err(|_| r#"write any_of as JSON, such as ["ann","bob"]"#)?;
-    Ok(texts(Json::Array(items)))
+    list_of_texts(text).ok_or(r#"write any_of as JSON, such as ["ann","bob"]"#)
 }
 
 /// Parses the option `where`. It is either `INDEX:VALUE`, as in `by_tag:tea`, or a JSON array with
@@ -39,9 +37,10 @@ pub fn condition(text: &str) -> Result<Condition, &'static str> {
         let (index, value) = text.split_once(':').ok_or(ADVICE)?;
         return Ok(Condition { index: index.into(), values: vec![value.into()] });
     }
-    let mut items = serde_json::from_str::<Vec<Json>>(text).map_err(|_| ADVICE)?.into_iter();
-    let Some(Json::String(index)) = items.next() else { return Err(ADVICE) };
-    Ok(Condition { index, values: items.map(texts).collect() })
+    let mut items = items_of(text).ok_or(ADVICE)?;
+    let index = items.next().and_then(|it| serde_json::from_str(it).ok()).ok_or(ADVICE)?;
+    let values = items.map(|it| if it.starts_with('[') { list_of_texts(it) } else { as_text(it) });
+    Ok(Condition { index, values: values.collect::<Option<_>>().ok_or(ADVICE)? })
 }
 
 /// Parses the option `args`: the arguments of the method that a search calls on each object.
@@ -53,11 +52,20 @@ pub fn arguments(text: &str) -> Result<Vec<Value>, &'static str> {
     parsed.map(|it| it.positional).ok_or(r#"write args as a JSON array, such as ["ann"]"#)
 }
 
-fn texts(json: Json) -> Value {
-    let Json::Array(items) = json else { return text(json) };
-    Value::List(items.into_iter().map(text).collect())
+/// Returns the items of a JSON array as they are written, so that each number keeps all its digits.
+fn items_of(array: &str) -> Option<impl Iterator<Item = &str>> {
+    let items: Vec<&RawValue> = serde_json::from_str(array).ok()?;
+    Some(items.into_iter().map(RawValue::get))
 }
 
-fn text(json: Json) -> Value {
-    Value::Str(if let Json::String(text) = json { text } else { json.to_string() })
+fn list_of_texts(array: &str) -> Option<Value> {
+    items_of(array)?.map(as_text).collect::<Option<_>>().map(Value::List)
+}
+
+/// Returns the content of a string, and any other JSON as it is written.
+fn as_text(json: &str) -> Option<Value> {
+    if json.starts_with('"') {
+        return serde_json::from_str(json).ok().map(Value::Str);
+    }
+    Some(json.into())
 }

@@ -19,6 +19,9 @@ pub struct JsonMark {
     /// The texts of the keyword arguments that come from the query of a URL. Only the annotation
     /// tells whether `5` is a number there.
     pub texts: Vec<(String, Vec<String>)>,
+    /// The texts of the numbers whose digits a float does not keep, such as `19.90`, for parameters of
+    /// the type `Decimal`. Nested maps lead to each text, by the positions and keys in the arguments.
+    pub float_texts: Option<Value>,
 }
 
 impl JsonMark {
@@ -27,7 +30,9 @@ impl JsonMark {
         let texts = self.texts.into_iter().map(|(name, texts)| {
             (Value::Str(name), Value::List(texts.into_iter().map(Value::Str).collect()))
         });
-        let parts = vec![self.is_plain.into(), Value::Map(texts.collect()), JSON_MARK.into()];
+        let mut parts = vec![self.is_plain.into(), Value::Map(texts.collect())];
+        parts.extend(self.float_texts);
+        parts.push(JSON_MARK.into());
         arguments.keyword.push((JSON_MARK.into(), Value::Tuple(parts)));
     }
 }

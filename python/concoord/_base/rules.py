@@ -178,6 +178,10 @@ class Rules:
     """An upgrade is refused if the new code has no name for a stored sentinel."""
     keeps_zones: bool = _since(6)
     """A `ZoneInfo` is kept in each encoded value, or the value is refused."""
+    keeps_decimal_digits: bool = _since(6)
+    """A number of JSON becomes a `Decimal` as it is written, or the error names the limit."""
+    refuses_merged_keys: bool = _since(6)
+    """A JSON object is refused if two of its keys become the same key of a dict."""
     keeps_unknown_fields: bool = _since(6)
     """A field that the receiver's class lacks is kept, or the value is refused."""
     sends_frozendicts: bool = _since(6)

@@ -1,20 +1,22 @@
 //! `concoord call`: calls a method from the shell.
 
+use std::io::{self, Read};
 use std::time::Duration;
 
-use concoord::{CallOptions, Client, Error, Guard, Options as ClientOptions};
+use concoord::{CallOptions, Client, Error, Guard, ObjectName, Options as ClientOptions};
 use concoord_json::{
-    AsJson, AsPlainJson, arguments, convert_durations, exception_to_json, to_json,
+    AsJson, AsPlainJson, arguments, convert_durations, exception_to_json, float_texts, to_json,
 };
-use concoord_os::parse_seconds;
+use concoord_os::{decode_text, parse_seconds};
 use concoord_protocol::builtin;
+use concoord_protocol::classes::Intent;
 use concoord_protocol::json_mark::JsonMark;
 use concoord_protocol::operation::Operation;
 use serde_json::json;
 
 use crate::cluster_calls::note_warnings;
-use crate::cluster_classes::{dotted, interfaces};
-use crate::exit::{EXIT_CODES, Failure};
+use crate::cluster_classes::{dotted, dotted_for, interfaces};
+use crate::exit::{EXIT_CODES, Exit, Failure};
 use crate::options::cluster::ClusterOptions;
 use crate::options::parse::seconds;
 use crate::output::{IntegerOptions, say_json, say_json_line};
@@ -27,7 +29,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Options {
     /// Name of the method
     method: String,
-    /// Its arguments in JSON: an array for positional ones, an object for named ones
+    /// Its arguments in JSON: an array for positional ones, an object for named ones; - reads them
+    /// from standard input
     #[arg(value_name = "ARGS", default_value = "[]")]
     arguments: String,
     #[command(flatten)]
@@ -57,27 +60,27 @@ pub(crate) struct Options {
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     options.integers.apply();
-    let mut arguments = arguments(&options.arguments).map_err(Failure::usage)?;
-    let connect = |class| {
-        let timeout = options.timeout.min(CONNECT_TIMEOUT);
-        let client_options = ClientOptions { timeout, class, name: options.name.clone() };
-        Client::connect(&options.cluster.bootstrap(), client_options)
-    };
-    let class = options.class.as_ref().map(|name| dotted(name, || interfaces(&connect(None)?)));
-    let class = class.transpose()?;
+    let text = arguments_text(&options.arguments)?;
+    let mut arguments = arguments(&text).map_err(Failure::usage)?;
+    let timeout = options.timeout.min(CONNECT_TIMEOUT);
+    let client_options = ClientOptions { timeout, ..ClientOptions::default() };
+    let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
+    let named = options.class.as_deref().unwrap_or_default();
+    let class = dotted_for(named, Intent::of(&options.method), || interfaces(&client))?;
+    let object = ObjectName { class, name: options.name.clone() };
     // Operations of the cluster take no mark, and built-in classes need none.
     let is_operation = Operation::of(&options.method).is_some_and(|it| it != Operation::Create);
-    let is_built_in = class.as_ref().is_some_and(|class| builtin::interface(class).is_some());
-    let client = connect(class.clone())?;
-    let status = (!is_operation && !is_built_in).then(|| client.status()).transpose()?;
-    let default_class = status.as_ref().map_or("", |it| &it.class);
-    let class = class.as_deref().filter(|it| !it.is_empty()).unwrap_or(default_class);
-    convert_durations((class, &options.method), &mut arguments, parse_seconds)
+    let is_default = object.class.is_empty() && !is_operation;
+    let class = if is_default { client.status()?.class } else { object.class.clone() };
+    let is_built_in = builtin::interface(&class).is_some();
+    convert_durations((&class, &options.method), &mut arguments, parse_seconds)
         .map_err(Failure::usage)?;
     if !is_operation && !is_built_in {
-        JsonMark { is_plain: options.plain, texts: Vec::new() }.add_to(&mut arguments);
+        let float_texts = float_texts(&text);
+        JsonMark { is_plain: options.plain, texts: Vec::new(), float_texts }.add_to(&mut arguments);
     }
-    let mut how = CallOptions { guard: options.guard.clone(), ..CallOptions::default() };
+    let guard = options.guard.clone();
+    let mut how = CallOptions { object: Some(object), guard, ..CallOptions::default() };
     if let Some(Guard { object, .. }) = &mut how.guard {
         object.class = dotted(&object.class, || interfaces(&client))?;
     }
@@ -102,7 +105,26 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
             AsJson(value).to_string()
         });
     }
-    outcome.map(drop).map_err(Failure::from)
+    outcome.map(drop).map_err(|error| {
+        // A built-in method checks its arguments before it does anything.
+        let has_wrong_arguments =
+            is_built_in && matches!(&error, Error::Raised(it) if it.name == "TypeError");
+        let failure = Failure::from(error);
+        if has_wrong_arguments { Failure { exit: Exit::Usage, ..failure } } else { failure }
+    })
+}
+
+/// Returns the JSON that the word `ARGS` stands for.
+fn arguments_text(word: &str) -> Result<String, Failure> {
+    if word.starts_with('@') {
+        return Err(Failure::usage("to read the arguments from a file, write - <FILE"));
+    }
+    if word != "-" {
+        return Ok(word.into());
+    }
+    let mut bytes = Vec::new();
+    let text = io::stdin().read_to_end(&mut bytes).and_then(|_| decode_text(&bytes));
+    text.map_err(|error| Failure::usage(format!("standard input: {error}")))
 }
 
 fn guard(text: &str) -> Result<Guard, &'static str> {

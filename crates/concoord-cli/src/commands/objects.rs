@@ -4,6 +4,7 @@ mod edit;
 mod events;
 mod find;
 mod history;
+mod name_list;
 mod restore;
 
 use std::path::{Path, PathBuf};
@@ -25,7 +26,7 @@ use crate::commands::export::saved::Saved;
 use crate::exit::{EXIT_CODES, Exit, Failure, unexpected_answer};
 use crate::options::cluster::ClusterOptions;
 use crate::options::parse::seconds;
-use crate::output::{IntegerOptions, say_result, table, text};
+use crate::output::{IntegerOptions, say, say_result, table, text};
 use crate::text::holders;
 use crate::text::state::{self, StatePath};
 
@@ -98,6 +99,9 @@ struct Selection {
     /// List at most this many objects
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
+    /// Print only the names, one in each line, as `concoord objects restore --stdin` takes them
+    #[arg(long, requires = "class")]
+    names: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -188,6 +192,9 @@ pub(crate) fn run(options: &Options, python: Option<&Path>) -> Result<(), Failur
 }
 
 fn list(client: &Client, options: &Options, selection: &Selection) -> Result<(), Failure> {
+    if selection.names && options.json {
+        return Err(Failure::usage("give either --names or --json"));
+    }
     let mut rows = vec![vec!["CLASS".to_owned(), "NAME".to_owned()]];
     let class = match selection.class.as_deref() {
         None | Some("") => String::new(),
@@ -195,8 +202,17 @@ fn list(client: &Client, options: &Options, selection: &Selection) -> Result<(),
     };
     let prefix = selection.prefix.as_deref().unwrap_or_default();
     let found = client.objects(&class, prefix, selection.after.as_deref());
+    let found = found.limit(selection.limit.unwrap_or(usize::MAX));
+    if selection.names {
+        for object in found {
+            if !say(name_list::line(&object?.name)) {
+                break;
+            }
+        }
+        return Ok(());
+    }
     let mut objects = Vec::new();
-    for object in found.limit(selection.limit.unwrap_or(usize::MAX)) {
+    for object in found {
         let ObjectName { class, name } = object?;
         objects.push(json!({ "class": class, "name": name }));
         rows.push(vec![class, name]);

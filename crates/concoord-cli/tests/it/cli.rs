@@ -191,7 +191,7 @@ fn object_can_be_called_from_the_shell_after_the_leader_has_died() {
     assert_eq!(text(call("increment", "[5]").stdout), "null\n");
     assert_eq!(text(call("increment", r#"{"by": 2}"#).stdout), "null\n");
     assert_eq!(text(call("getvalue", "[]").stdout), "7\n");
-    assert_eq!(call("increment", r#"["x"]"#).status.code(), Some(7));
+    assert_eq!(call("increment", r#"["x"]"#).status.code(), Some(2));
     assert_eq!(call("nothing", "[]").status.code(), Some(8));
 
     let status = run(&["status", "--json", "-b", &boot]);

@@ -6,8 +6,9 @@ use concoord_protocol::limits::TRANSACTION_CALLS_MAX;
 use concoord_protocol::operation::Operation;
 use concoord_protocol::transaction::Flaw;
 use hyper::http::request::Parts;
-use serde::Deserialize;
-use serde_json::Value as Json;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{HttpCall, check_public};
@@ -28,9 +29,21 @@ struct Body {
 struct InnerCall {
     class: String,
     method: String,
+    #[serde(default, deserialize_with = "not_null")]
     name: Option<String>,
-    args: Option<Json>,
+    #[serde(default, deserialize_with = "not_null")]
+    args: Option<Box<RawValue>>,
+    #[serde(default, deserialize_with = "not_null")]
     guard: Option<String>,
+}
+
+/// Reads a key that may be omitted. A program sends `null` if a value is missing by mistake, and its
+/// call would then reach the default object, or run with default arguments or without its guard.
+fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    from: D,
+) -> Result<Option<T>, D::Error> {
+    let advice = "name, args and guard can't be null, so give a value or omit the key";
+    Option::<T>::deserialize(from)?.map(Some).ok_or_else(|| D::Error::custom(advice))
 }
 
 impl HttpCall {
@@ -83,7 +96,7 @@ impl InnerCall {
         if !matches!(Operation::of(&method), Some(Operation::Remove | Operation::Edit)) {
             check_public(&method)?;
         }
-        let args = args.as_ref().map(Json::to_string);
+        let args = args.map(|json| json.get().to_owned());
         let query = CallQuery { name, args, guard, form, texts: Vec::new() };
         let HttpCall { options, arguments, needs_session, .. } =
             HttpCall::new(&classes, (interface, &method), query, None)?;

@@ -13,6 +13,7 @@ import operator
 from collections import abc
 from typing import TYPE_CHECKING, Any
 
+from concoord._base import rules
 from concoord._host.json.errors import MismatchError
 from concoord._host.json.schemas import Definitions, Schema, expected, names_of, type_of
 from concoord._host.json.shape import ANY, Memo, Shape
@@ -112,7 +113,10 @@ def mapping(annotation: type, key: Shape, item: Shape, definitions: Definitions)
             raise MismatchError(expected("an object", value))
         keys = _checked_keys([read_key(name, memo) for name in value])
         items = [item.read_at(name, each, memo) for name, each in value.items()]
-        return MAPPINGS.get(annotation, annotation)(dict(zip(keys, items, strict=True)))
+        pairs = dict(zip(keys, items, strict=True))
+        if len(pairs) < len(keys) and rules.current.refuses_merged_keys:
+            _refuse_merged_keys(value, keys)
+        return MAPPINGS.get(annotation, annotation)(pairs)
 
     def schema(keys: Schema, items: Schema) -> Schema:
         whole = {"type": "object", "additionalProperties": items}
@@ -198,6 +202,15 @@ def _parse_key(text: str) -> Any:
         return json.loads(text)
     except ValueError:
         return text
+
+
+def _refuse_merged_keys(names: Iterable[Any], keys: list[Any]) -> None:
+    """Raise for the first name that has become the same key as an earlier one."""
+    seen = set()
+    for name, key in zip(names, keys, strict=True):
+        if key in seen:
+            raise MismatchError(((name,), "as a key: given twice, in different spellings"))
+        seen.add(key)
 
 
 def _checked_keys(keys: list[Any]) -> list[Any]:

@@ -16,7 +16,7 @@ from concoord._host.json.annotations import Shapes, scope_of
 from concoord._host.json.errors import MismatchError, Path, refusal
 from concoord._host.json.records import Field, object_schema, read_fields
 from concoord._host.json.schemas import TYPES, Schema, type_of
-from concoord._host.json.shape import ANY, Memo, Shape, with_units
+from concoord._host.json.shape import ANY, Memo, Shape, note_float_texts, with_units
 from concoord._host.json.value_classes import describe_value_classes
 
 _BY_POSITION = {Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD}
@@ -64,11 +64,14 @@ class JsonMethod:
 
     def convert(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, bool]:
         """Return marked arguments in their annotated types, and whether to reply in plain JSON."""
-        is_plain, texts, _ = kwargs.pop(JSON_MARK)
+        is_plain, texts, *rest = kwargs.pop(JSON_MARK)
+        memo: Memo = {}
+        if len(rest) > 1:
+            note_float_texts({**dict(enumerate(args)), **kwargs}, rest[0], memo)
         for name in filter(self._named.__contains__, texts):
             kwargs[name] = self._from_query(self._named[name].shape, texts[name], kwargs[name])
         if not self._is_decorated or self._binds(args, kwargs):
-            args, kwargs = self._read(args, kwargs)
+            args, kwargs = self._read(args, kwargs, memo)
         return (args, kwargs), bool(is_plain)
 
     def _binds(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
@@ -79,9 +82,8 @@ class JsonMethod:
         return True
 
     def _read(
-        self, args: tuple[Any, ...], kwargs: dict[str, Any]
+        self, args: tuple[Any, ...], kwargs: dict[str, Any], memo: Memo
     ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        memo: Memo = {}
         flaws: list[tuple[Path, str]] = []
 
         def read(fields: dict[Any, Field], others: Shape | None, values: dict[Any, Any]) -> Any:

@@ -14,7 +14,7 @@ from typing import Any
 from concoord._base import rules
 from concoord._host.json.errors import ERRORS_MAX, MismatchError, Path, constructed
 from concoord._host.json.schemas import Definitions, Schema, expected, names_of, type_of
-from concoord._host.json.shape import SINGLE, Memo, Shape
+from concoord._host.json.shape import SINGLE, Memo, Shape, float_text
 from concoord._values import checks
 from concoord._values.closed_schemas import ClosedSchema
 from concoord._values.effort import Effort, call_budget, refuse_huge_numbers
@@ -45,13 +45,13 @@ def model(annotation: Any, definitions: Definitions) -> Shape:
     effort = Effort(adapter.core_schema)
     closed = ClosedSchema(adapter.core_schema)
 
-    def read(data: Any, _: Memo) -> Any:
+    def read(data: Any, memo: Memo) -> Any:
         if hasattr(type(data), "__pydantic_validator__") and isinstance(data, native):
             return data  # it came as `$instance`
         if hazard is not None:
             message = f"its type contains {hazard}, whose validation depends on the host"
             raise MismatchError(message)
-        _check_types(argument, data, definitions)
+        data = _checked(argument, data, definitions, memo)
         constructed(lambda: refuse_huge_numbers(data))
         constructed(lambda: effort.count(data, call_budget))
         try:
@@ -80,14 +80,13 @@ def _adapter(cls: type) -> Any:
 
 @functools.cache
 def _generator() -> type:
-    """Return a generator of schemas that marks the numbers which become a `Decimal`."""
+    """Return a generator of schemas that marks the values which become a `Decimal`."""
     base: Any = importlib.import_module("pydantic.json_schema").GenerateJsonSchema
 
     def decimal_schema(self: Any, schema: Schema) -> Any:
         described = base.decimal_schema(self, schema)
         for each in described.get("anyOf", ()):
-            if each.get("type") == "number":
-                each["format"] = "decimal"
+            each["format"] = "decimal"
         return described
 
     return type("Generator", (base,), {"decimal_schema": decimal_schema})
@@ -125,34 +124,53 @@ def _is_json(value: Any) -> bool:
     return all(map(_is_json, value)) if type(value) is list else type_of(value) is not None
 
 
-def _check_types(schema: Any, value: Any, definitions: Definitions) -> None:
-    """Refuse JSON types that a schema excludes. Pydantic would take `"5"` or `true` for an int."""
+def _checked(schema: Any, value: Any, definitions: Definitions, memo: Memo) -> Any:
+    """Refuse JSON types that a schema excludes. Pydantic would take `"5"` or `true` for an int.
+
+    Return the value to validate. It is a copy if a number in it had to be replaced by its text.
+    """
     kind = type_of(value)
     if kind is None or not schema or not isinstance(schema, dict):
-        return
-    fitting = [it for it in definitions.alternatives(schema) if kind in definitions.types(it)]
+        return value
+    alternatives = definitions.alternatives(schema)
+    fitting = [it for it in alternatives if kind in definitions.types(it)]
     if not fitting:
         raise MismatchError(expected(names_of(definitions.types(schema)), value))
     if type(value) is float:
-        # These refuse a number that has lost digits.
-        if all(it.get("type") == "integer" for it in fitting):
-            SINGLE[int].read(value, {})
-        elif all(it.get("type") == "integer" or it.get("format") == "decimal" for it in fitting):
-            SINGLE[decimal.Decimal].read(value, {})
+        return _checked_float(value, fitting, alternatives, memo)
     if kind == "object" and len(fitting) > 1:
         fitting = [it for it in fitting if _has_tags(it, value)]
     if len(fitting) != 1 or kind not in {"array", "object"}:
-        return
+        return value
     (only,) = fitting
     if kind == "array":
         parts, rest = dict(enumerate(only.get("prefixItems", ()))), only.get("items")
     else:
         parts, rest = only.get("properties", {}), only.get("additionalProperties")
+    result = value
     for key, each in enumerate(value) if kind == "array" else value.items():
         try:
-            _check_types(parts.get(key, rest), each, definitions)
+            checked = _checked(parts.get(key, rest), each, definitions, memo)
         except MismatchError as error:
             raise error.within(key) from None
+        if checked is not each:
+            result = value.copy() if result is value else result
+            result[key] = checked
+    return result
+
+
+def _checked_float(
+    value: float, fitting: list[Schema], alternatives: list[Schema], memo: Memo
+) -> float | str:
+    """Refuse a number that has lost digits. Return its text if only a `Decimal` can take that."""
+    if all(it.get("type") == "integer" for it in fitting):
+        SINGLE[int].read(value, memo)
+    elif all(it.get("type") == "integer" or it.get("format") == "decimal" for it in fitting):
+        SINGLE[decimal.Decimal].read(value, memo)
+    if all(it.get("type") == "null" or it.get("format") == "decimal" for it in alternatives):
+        # From a number, pydantic would drop the zeros at the end.
+        return float_text(value, memo) or value
+    return value
 
 
 def _has_tags(schema: Schema, value: dict[Any, Any]) -> bool:

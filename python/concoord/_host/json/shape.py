@@ -11,10 +11,12 @@ import datetime
 import decimal
 import enum
 import json
+import math
 import re
 import uuid
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from concoord._base import rules
 from concoord._base.duration import to_seconds
 from concoord._concoord import plain_json
 from concoord._host.json.errors import MismatchError
@@ -24,7 +26,13 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
 Memo = dict[tuple[int, str], tuple[Any, Any]]
-"""The values of one call that a named shape has read, each with its result or `MismatchError`."""
+"""The values of one call that a named shape has read, each with its result or `MismatchError`.
+
+It also has the floats whose text is known, each with that text.
+"""
+
+_FLOAT_TEXT = "text"
+"""Takes the place of a shape's name in the keys of a `Memo`."""
 
 
 class Shape(NamedTuple):
@@ -43,6 +51,21 @@ class Shape(NamedTuple):
             return self.read(value, memo)
         except MismatchError as error:
             raise error.within(key) from None
+
+
+def note_float_texts(value: Any, texts: Any, memo: Memo) -> None:
+    """Remember how the floats in a value were written. `json_mark.rs` describes `texts`."""
+    if type(value) is float and type(texts) is str:
+        memo[id(value), _FLOAT_TEXT] = value, texts
+    elif type(value) in {list, dict}:
+        for key, inner in texts.items():
+            note_float_texts(value[key], inner, memo)
+
+
+def float_text(value: float, memo: Memo) -> str | None:
+    """Return how a float was written, if its shortest text has other digits."""
+    _, text = memo.get((id(value), _FLOAT_TEXT), (None, None))
+    return text
 
 
 ANY = Shape(lambda value, _: value, {}, {})
@@ -129,6 +152,29 @@ _BYTES = _single(
     string=lambda text: base64.b64decode(text, validate=True),
 )
 
+_DECIMAL = _single(
+    decimal.Decimal,
+    'a decimal such as "1.50"',
+    {"type": ["string", "number"], "format": "decimal"},
+    string=_decimal,
+    integer=_decimal,
+    number=_decimal,
+)
+
+
+def _read_decimal(value: Any, memo: Memo) -> Any:
+    """Return a `Decimal` with the digits that the client has written, also for a number."""
+    is_number = type(value) is float and math.isfinite(value)
+    if not is_number or not rules.current.keeps_decimal_digits:
+        return _DECIMAL.read(value, memo)
+    number = _DECIMAL.read(float_text(value, memo) or repr(value), memo)
+    # A client that holds more digits in a float has probably rounded them already.
+    if number != decimal.Decimal(f"{value:.15g}"):
+        message = 'a number may have 15 digits: write a longer decimal in quotes, as in "1.50"'
+        raise MismatchError(message)
+    return number
+
+
 SINGLE: dict[type, Shape] = {
     type(None): _single(type(None), "null", {"type": "null"}),
     bool: _single(bool, "a boolean", {"type": "boolean"}),
@@ -171,14 +217,9 @@ SINGLE: dict[type, Shape] = {
         number=_timedelta,
     )._replace(result={"type": "string", "format": "duration"}),
     uuid.UUID: _text(uuid.UUID, "a UUID", "uuid", uuid.UUID),
-    decimal.Decimal: _single(
-        decimal.Decimal,
-        'a decimal such as "1.50"',
-        {"type": ["string", "number"], "format": "decimal"},
-        string=_decimal,
-        integer=_decimal,
-        number=_decimal,
-    )._replace(result={"type": "string", "format": "decimal"}),
+    decimal.Decimal: _DECIMAL._replace(
+        read=_read_decimal, result={"type": "string", "format": "decimal"}
+    ),
 }
 
 

@@ -9,7 +9,6 @@ mod selected;
 mod sender;
 
 use std::collections::BTreeSet;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -21,6 +20,7 @@ use serde_json::{Value as Json, json};
 
 use self::selected::Selected;
 use self::sender::{Done, NotDone, Sender};
+use super::name_list;
 use crate::backup::source::{AtOption, Source};
 use crate::cluster_classes;
 use crate::commands::export::saved::Saved;
@@ -39,7 +39,7 @@ const INTERWOVEN: [&str; 5] = ["jobs", "jobpage", "storedjob", "schedule", "rate
     override_usage = "concoord objects restore [OPTIONS] --backup <FILE|URL> <CLASS> [NAME]..."
 )]
 pub(crate) struct Options {
-    /// Name of the class
+    /// Name of the class; its full name if a built-in class has the same short name
     class: String,
     /// Names of the objects
     #[arg(value_name = "NAME")]
@@ -47,9 +47,15 @@ pub(crate) struct Options {
     /// Restore all objects of the backup whose names start with this text
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
-    /// Read the names from standard input, one in each line
+    /// Read the names from standard input, as `concoord objects list CLASS --names` prints them
+    ///
+    /// The list is UTF-8, with one name in each line. A line that begins with a double quote is a JSON
+    /// string. Any other line is the name exactly as it is.
     #[arg(long)]
     stdin: bool,
+    /// Restore the other objects even if the backup lacks some of the named ones
+    #[arg(long)]
+    skip_missing: bool,
     /// A file of `concoord snapshot save`, or the URL of an archive
     #[arg(long, value_name = "FILE|URL")]
     backup: PathBuf,
@@ -95,7 +101,7 @@ pub(crate) fn run(
         );
         return Err(Failure::new(Exit::Refused, text));
     }
-    let named = if options.stdin { read_names()? } else { options.names.iter().cloned().collect() };
+    let named = if options.stdin { name_list::read()? } else { options.names.iter().cloned().collect() };
     if options.stdin && named.is_empty() {
         return Err(Failure::usage("standard input has no names"));
     }
@@ -122,9 +128,10 @@ pub(crate) fn run(
         (code, &interfaces),
         (pythons, direction),
     )?;
-    let missing = Vec::from_iter(named.difference(&selected.names));
-    for name in &missing {
-        note(format!("{name:?} is not in the backup, and stays as it is."));
+    let complete = check_missing(&Vec::from_iter(named.difference(&selected.names)), options);
+    // A dry run also shows the other objects.
+    if complete.is_err() && (!options.dry_run || selected.names.is_empty()) {
+        return complete;
     }
     if selected.names.is_empty() {
         return Err(Failure::new(Exit::Missing, "the backup has no such object"));
@@ -134,22 +141,29 @@ pub(crate) fn run(
     note(
         "Existing objects keep their timers. Removed ones get their old timers, and come back even if they were erased. Restored leases are valid again.",
     );
-    done?;
-    match missing.len() {
-        0 => Ok(()),
-        count => {
-            Err(Failure::new(Exit::Missing, format!("the backup lacks {count} of the objects")))
-        }
-    }
+    done.and(complete)
 }
 
-/// Returns the lines exactly as they are. A byte order mark or a carriage return may be a part of a
-/// name, and without it the name would be that of another object.
-fn read_names() -> Result<BTreeSet<String>, Failure> {
-    let text = io::read_to_string(io::stdin()).map_err(|error| {
-        Failure::usage(format!("the names on standard input can't be read: {error}"))
-    })?;
-    Ok(text.split('\n').filter(|it| !it.is_empty()).map(Into::into).collect())
+/// Prints the names that the backup lacks. Fails if there are any, unless the user wants to skip them.
+fn check_missing(missing: &[&String], options: &Options) -> Result<(), Failure> {
+    for name in missing {
+        note(format!("{name:?} is not in the backup, and stays as it is."));
+    }
+    let mistakes = missing.iter().filter_map(|it| name_list::likely_mistake(it));
+    for mistake in BTreeSet::from_iter(mistakes) {
+        note(mistake);
+    }
+    if missing.is_empty() || options.skip_missing {
+        return Ok(());
+    }
+    Err(Failure::new(
+        Exit::Missing,
+        format!(
+            "the backup lacks {} of the objects, so nothing was restored: correct their names, or add \
+             --skip-missing",
+            missing.len()
+        ),
+    ))
 }
 
 fn compare(target: &Target<'_>, selected: &Selected) -> Result<(), Failure> {
