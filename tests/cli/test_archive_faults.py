@@ -4,6 +4,7 @@ import collections
 import json
 import os
 import shutil
+import ssl
 import subprocess
 import sys
 from pathlib import Path
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 from support import bucket as fake
 from support.bank import ACCOUNT, Bank
+from support.needs import require
 from support.paths import CONCOORD
 
 import concoord
@@ -158,6 +160,57 @@ def test_virtual_hosted_request_names_its_bucket_once(bucket, monkeypatch, endpo
     bucket.refusal = lambda request: urls.append(request.path)
     subprocess.run([*CONCOORD, "archive", "list", URL], capture_output=True, check=False)
     assert {url.partition("?")[0].rstrip("/") for url in urls} == {expected}
+
+
+@pytest.mark.parametrize(
+    ("style", "variable", "expected"),
+    [
+        ("virtual", "", {"http://bucket.s3.test"}),
+        ("virtual", "false", {"http://s3.test/bucket"}),
+        ("path", "", {"http://s3.test/bucket"}),
+        ("host", "", set()),
+    ],
+)
+def test_profile_chooses_the_addressing_style(bucket, monkeypatch, style, variable, expected):
+    config = f"[default]\ns3 =\n  addressing_style = {style}\n"
+    Path(os.environ["AWS_CONFIG_FILE"]).write_text(config)
+    # The mock is the proxy, as above.
+    monkeypatch.setenv("AWS_PROXY_URL", bucket.url)
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", "http://s3.test")
+    monkeypatch.setenv("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", variable)
+    urls = []
+    bucket.refusal = lambda request: urls.append(request.path)
+    done = subprocess.run([*CONCOORD, "archive", "list", URL], capture_output=True, check=False)
+    assert {url.partition("?")[0].rstrip("/") for url in urls} == expected
+    assert (b"write virtual, path or auto" in done.stderr) == (not expected)
+
+
+@pytest.mark.usefixtures("bucket")
+@pytest.mark.parametrize("words", [f"archive list {URL}", "route53 clean -n shop.test"])
+def test_profile_names_the_certificate_authorities(monkeypatch, tmp_path, words):
+    require("openssl")
+    create = (
+        "openssl req -x509 -newkey ed25519 -nodes -keyout key -out chain -subj /CN=test "
+        "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+    )
+    subprocess.run(create.split(), cwd=tmp_path, check=True, capture_output=True)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "chain", tmp_path / "key")
+
+    def errors_with(line):
+        Path(os.environ["AWS_CONFIG_FILE"]).write_text(f"[default]\n{line}\n")
+        command = [*CONCOORD, *words.split()]
+        return subprocess.run(command, capture_output=True, text=True, check=False).stderr
+
+    with fake.serving(tls) as server:
+        server.refusal = lambda _request: (403, "AccessDenied")
+        monkeypatch.setenv("AWS_ENDPOINT_URL_S3", server.url)
+        monkeypatch.setenv("AWS_ENDPOINT_URL_ROUTE_53", server.url)
+        assert "certificate" in errors_with("")
+        assert "ca_bundle names: it has no certificate" in errors_with(f"ca_bundle={tmp_path}/key")
+        assert not server.key_ids
+        errors_with(f"ca_bundle = {tmp_path}/chain")
+        assert server.key_ids == {"id"}
 
 
 def test_new_leader_continues_the_chain(tmp_path):

@@ -84,6 +84,27 @@ def test_json_arrives_in_a_method_as_python_reads_it(api: Api) -> None:
         assert api.ask("POST", "transaction", body) == {"results": [expected]}, document
 
 
+@pytest.mark.parametrize(
+    ("part", "cause"),
+    [
+        ('"name": null', "can't be null"),
+        ('"args": null', "can't be null"),
+        ('"guard": null', "can't be null"),
+        ('"args": {"by": 5, "by": 500}', 'the key "by" is given twice'),
+        ('"args": [[{"a": 1, "\\u0061": 2}]]', 'the key "a" is given twice'),
+    ],
+)
+def test_transaction_refuses_nulls_and_repeated_keys(api: Api, part: str, cause: str) -> None:
+    body = f'{{"calls": [{{"class": "Counter", "method": "increment", {part}}}]}}'
+    response, problem = exchange(api, "POST", "transaction", body.encode())
+    assert (response.status, cause in problem["detail"]) == (400, True), problem
+
+
+@pytest.mark.parametrize(("path", "key"), [("call/Counter/increment", b"by"), ("sessions", b"ttl")])
+def test_repeated_key_of_a_body_is_refused(api: Api, path: str, key: bytes) -> None:
+    assert api.ask("POST", path, b'{"%s": 5, "%s": 500}' % (key, key)) == "400 bad-request"
+
+
 def test_every_body_may_have_a_byte_order_mark(api: Api) -> None:
     def ask(path: str, body: object) -> Any:
         text = json.dumps(body, indent=2).replace("\n", "\r\n")

@@ -255,6 +255,27 @@ def test_document_is_valid_and_names_the_classes(document: dict[str, Any]) -> No
     assert document["paths"]["/v1/call/Shop/book"].keys() == {"post"}
 
 
+def test_number_becomes_a_decimal_with_the_digits_that_were_written(dev: Dev) -> None:
+    numbers = ["19.90", "19.9", "20.00", "-0.50", "1E+2", "7"]
+    shown = ", ".join(f"Decimal('{it}')" for it in numbers)
+    body = f"[[{', '.join(numbers)}]]".encode()
+    assert dev.ask("POST", "call/Types/show_sequence", body) == f"[{shown}]"
+    calls = b'{"calls": [{"class": "Types", "method": "show_sequence", "args": %s}]}' % body
+    assert dev.ask("POST", "transaction", calls) == {"results": [f"[{shown}]"]}
+    order = b'{"value": {"lines": [{"unitPrice": 1.50, "count": 1}]}}'
+    assert LINE in dev.ask("POST", "call/Types/show_order", order)
+    assert dev.ask("POST", "call/Types/show_any", b"[[1.50]]") == "[1.5]"
+
+
+@pytest.mark.parametrize("number", [b"12345678901234567.89", b"0.10000000000000000001", b"1e-400"])
+def test_number_with_too_many_digits_for_a_decimal_is_refused_with_the_limit(
+    dev: Dev, number: bytes
+) -> None:
+    for name, value in ("sequence", b"[%s]"), ("order", b'{"lines": [{"unitPrice": %s}]}'):
+        reply = problem(dev, "POST", f"call/Types/show_{name}", b"[%s]" % (value % number))
+        assert "15 digits: write a longer decimal in quotes" in reply["detail"]
+
+
 def test_refused_call_creates_no_object(dev: Dev) -> None:
     assert refused(dev, "Shop/book?name=never", {}) == ["entry"]
     assert refused(dev, "Shop/__concoordcreate__?name=never", ["soon"]) == ["opened"]
@@ -383,6 +404,7 @@ def test_command_converts_and_python_clients_are_not_checked(
         return subprocess.run(command, capture_output=True, text=True, check=False)
 
     assert call("echo_sequence", '[["1.10"]]').stdout == '[{"$decimal":"1.10"}]\n'
+    assert call("echo_sequence", "[[1.10]]").stdout == '[{"$decimal":"1.10"}]\n'
     assert call("echo_point", "[[1, 2]]", "--plain").stdout == "[1.0,2.0]\n"
     assert call("echo_colour", '["red"]', "--plain", "--json").stdout == '{"returned":"red"}\n'
     failed = call("book", '{"entry": {"items": [{"amount": 0.5}]}}', "--class", "Shop")

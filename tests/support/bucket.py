@@ -46,9 +46,11 @@ class Request(http.server.BaseHTTPRequestHandler):
 class Bucket(http.server.ThreadingHTTPServer):
     """Its name is `bucket`."""
 
-    def __init__(self):
+    def __init__(self, tls=None):
         super().__init__(("127.0.0.1", 0), Request)
-        self.url = f"http://127.0.0.1:{self.server_port}"
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
+        self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"
         self.files, self.key_ids = {}, set()
         self.refusal = lambda _request: None
         """Returns the status and the code for a request that must fail."""
@@ -70,8 +72,8 @@ class Bucket(http.server.ThreadingHTTPServer):
 
 
 @contextlib.contextmanager
-def serving():
-    with Bucket() as bucket:
+def serving(tls=None):
+    with Bucket(tls) as bucket:
         threading.Thread(target=bucket.serve_forever).start()
         try:
             yield bucket

@@ -63,7 +63,8 @@ impl Identity {
     pub fn gets_common_values(&self) -> bool {
         let Self::Client { rights, .. } = self else { return true };
         // Only the pattern for everything matches a class without a name.
-        rights.has_any(Right::Attributes) || rights.allows(Right::Admin, NamedClass::unique(""), "", "")
+        rights.has_any(Right::Attributes)
+            || rights.allows(Right::Admin, NamedClass::unique(""), "", "")
     }
 
     /// Checks whether this identity may call a method of an object.
@@ -305,21 +306,38 @@ mod tests {
 
     #[test]
     fn refusal_names_missing_right_and_command_that_gives_it() {
-        let refused = read(WEB).check(Right::Call, NamedClass::unique("jobs.Jobs"), "eu/1", "submit").unwrap_err();
+        let refused = read(WEB)
+            .check(Right::Call, NamedClass::unique("jobs.Jobs"), "eu/1", "submit")
+            .unwrap_err();
         assert_eq!(
             refused.to_string(),
             "client web has no right to `call Jobs/eu%2F1.submit`; a new token with this right: \
              concoord key client web --read '*' --call 'hits.*' --call 'Jobs/eu%2F1.*' \
              --expires 2027-06-01 -o FILE"
         );
-        assert_eq!(read(WEB).check(Right::Call, NamedClass::unique("counter.Counter"), "hits", "increment"), Ok(()));
-        assert!(read(WEB).check(Right::Admin, NamedClass::unique("counter.Counter"), "hits", "increment").is_err());
+        assert_eq!(
+            read(WEB).check(
+                Right::Call,
+                NamedClass::unique("counter.Counter"),
+                "hits",
+                "increment"
+            ),
+            Ok(())
+        );
+        assert!(
+            read(WEB)
+                .check(Right::Admin, NamedClass::unique("counter.Counter"), "hits", "increment")
+                .is_err()
+        );
     }
 
     #[test]
     fn operators_and_replicas_have_all_rights() {
         for text in ["operator ann", "replica"] {
-            assert_eq!(read(text).check(Right::Admin, NamedClass::unique("C"), "hits", "__concoordinit__"), Ok(()));
+            assert_eq!(
+                read(text).check(Right::Admin, NamedClass::unique("C"), "hits", "__concoordinit__"),
+                Ok(())
+            );
         }
     }
 

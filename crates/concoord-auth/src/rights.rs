@@ -142,7 +142,12 @@ impl Rights {
     /// Returns the least text with which a name after `after` must start, for a client to read it
     /// with this method. Returns `None` if there is no such name.
     #[must_use]
-    pub fn next_start(&self, class: NamedClass<'_>, after: Option<&str>, method: &str) -> Option<&str> {
+    pub fn next_start(
+        &self,
+        class: NamedClass<'_>,
+        after: Option<&str>,
+        method: &str,
+    ) -> Option<&str> {
         let patterns = self.readable().filter(|pattern| pattern.covers(class, method));
         let starts = patterns.filter_map(|pattern| {
             let (start, rest) = pattern.object.0.split_first()?;
@@ -442,9 +447,7 @@ mod tests {
             [false, false, false, true, false]
         );
         assert!(!rights.allows_all(Right::Read));
-        assert!(
-            !rights.allows_scope(Right::Read, Scope { class: C, object: None, method: None })
-        );
+        assert!(!rights.allows_scope(Right::Read, Scope { class: C, object: None, method: None }));
         assert_eq!(rights.next_start(C, None, "m"), None);
     }
 }

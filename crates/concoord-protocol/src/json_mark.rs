@@ -12,7 +12,7 @@ use crate::value::{Arguments, EncodedArguments, Exception, Value};
 pub const JSON_MARK: &str = "__concoordjson__";
 
 /// What the sender of JSON arguments tells the worker.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct JsonMark {
     /// Whether the result becomes plain JSON. The worker then lets models serialize themselves.
     pub is_plain: bool,

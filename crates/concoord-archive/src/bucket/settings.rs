@@ -64,7 +64,9 @@ pub(super) struct NoKeys(String);
 /// environment variables. A variable overrides the profile.
 pub(super) async fn builder(system: &SystemAccess, bucket: &str) -> io::Result<AmazonS3Builder> {
     let settings = Settings::load(&system.context()).await;
-    let mut builder = AmazonS3Builder::new().with_client_options(client_options(system)?).with_virtual_hosted_style_request(is_virtual_hosted(&settings)?);
+    let mut builder = AmazonS3Builder::new()
+        .with_client_options(client_options(system)?)
+        .with_virtual_hosted_style_request(is_virtual_hosted(&settings)?);
     let variables = env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let variables = variables.filter(|(name, _)| name.starts_with("AWS_"));

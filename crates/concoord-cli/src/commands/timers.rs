@@ -134,7 +134,8 @@ impl Selection {
     }
 
     fn find(&self, client: &Client, intent: Intent) -> Result<Vec<FailedTimer>, Failure> {
-        let class = self.class.as_ref().map(|it| cluster_classes::own(it, intent, client)).transpose()?;
+        let class =
+            self.class.as_ref().map(|it| cluster_classes::own(it, intent, client)).transpose()?;
         let (mut found, mut after) = (Vec::new(), Arguments::default());
         loop {
             let page = client.call(Operation::ListFailedTimers.method(), &after)?;

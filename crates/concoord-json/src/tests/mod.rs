@@ -100,6 +100,16 @@ fn integers_are_read_as_in_python() {
 }
 
 #[test]
+fn searched_numbers_keep_all_their_digits() {
+    let numbers = ["12345678901234567.89", "123456789012345678901234567890"];
+    let texts = Value::List(numbers.map(Value::from).into());
+    let array = format!("[ {} ]", numbers.join(" , "));
+    assert_eq!(search_texts::any_of(&array), Ok(texts.clone()));
+    let condition = search_texts::condition(&format!(r#"["by", 1.50, "\u00e9", {array}]"#));
+    assert_eq!(condition.unwrap().values, ["1.50".into(), "é".into(), texts]);
+}
+
+#[test]
 fn invalid_values_are_refused() {
     for text in [
         r#"{"$uuid": "12"}"#,

@@ -52,7 +52,8 @@ impl Intent {
     #[must_use]
     pub fn of(method: &str) -> Self {
         use Operation::{DeleteTimers, Erase, Remove, Restore};
-        let destroys = matches!(Operation::of(method), Some(Remove | Erase | Restore | DeleteTimers));
+        let destroys =
+            matches!(Operation::of(method), Some(Remove | Erase | Restore | DeleteTimers));
         if destroys || method == INIT { Self::Destroy } else { Self::Use }
     }
 }

@@ -120,7 +120,9 @@ impl HistoryReaders {
     /// Returns the present name of a class. An unknown dotted name may be that of a removed one.
     fn dotted(&self, class: &str, interfaces: &Interfaces) -> Result<String, Refusal> {
         if class.is_empty() || class.contains('.') {
-            return Ok(self.replica.with_names(class, |names| names.take(1).map(|it| it.dotted).collect()));
+            return Ok(self
+                .replica
+                .with_names(class, |names| names.take(1).map(|it| it.dotted).collect()));
         }
         let found = interfaces.find(class, Intent::Use);
         found.map(|it| it.class.clone()).map_err(|it| Refusal::NoSuchObject(it.to_string()))

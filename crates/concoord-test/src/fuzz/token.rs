@@ -3,8 +3,8 @@
 use std::sync::LazyLock;
 
 use concoord_auth::{
-    ClusterKey, Identity, KeyRing, NamedClass, Pattern, Right, Rights, TOKEN_BYTES_MAX, Token, TokenError,
-    announced_bytes,
+    ClusterKey, Identity, KeyRing, NamedClass, Pattern, Right, Rights, TOKEN_BYTES_MAX, Token,
+    TokenError, announced_bytes,
 };
 use jiff::Timestamp;
 

@@ -101,7 +101,8 @@ pub(crate) fn run(
         );
         return Err(Failure::new(Exit::Refused, text));
     }
-    let named = if options.stdin { name_list::read()? } else { options.names.iter().cloned().collect() };
+    let named =
+        if options.stdin { name_list::read()? } else { options.names.iter().cloned().collect() };
     if options.stdin && named.is_empty() {
         return Err(Failure::usage("standard input has no names"));
     }

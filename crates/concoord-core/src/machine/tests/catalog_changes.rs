@@ -434,3 +434,18 @@ fn guard_of_a_deferred_call_follows_its_class() {
     assert_eq!(removed.replies()[0], (1, 1, Outcome::Refused(guard("a.Second").refusal())));
     assert!(removed.steps().iter().all(|step| step.call().is_none()));
 }
+
+#[test]
+fn only_old_versions_note_which_class_had_a_short_name_first() {
+    let map = ("Map".to_owned(), "concoord.object.map.Map".to_owned());
+    let first = ("First".to_owned(), "a.First".to_owned());
+    for (version, expected) in [(Version::V5, vec![first, map]), (Version::V6, Vec::new())] {
+        let mut harness = Harness::of(hosting);
+        harness.machine.state.view.version = version;
+        // The second upgrade changes no class.
+        for _ in 0..2 {
+            harness.change(&["b.First", "b.Map", "a.First", "a.Second"], ClassChanges::default());
+            assert_eq!(Vec::from_iter(harness.machine.catalog().kept.clone()), expected);
+        }
+    }
+}

@@ -3,8 +3,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use concoord_auth::{Right, Rights};
-use concoord_protocol::classes::Interfaces;
 use concoord_protocol::call::{CallId, EncodedOrigin, ObjectName, Origin};
+use concoord_protocol::classes::Interfaces;
 use concoord_protocol::history::{Act, Batch, Caller, Kept, Position, Record};
 use concoord_protocol::history_query::{Page, Query};
 use concoord_protocol::retention::Erasure;

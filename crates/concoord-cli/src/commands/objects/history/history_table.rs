@@ -119,7 +119,10 @@ impl Printer {
         };
         let object = match act.class {
             "" => "-".into(),
-            class => shown_object(&ObjectName { class: class.into(), name: act.name.into() }, &self.classes),
+            class => shown_object(
+                &ObjectName { class: class.into(), name: act.name.into() },
+                &self.classes,
+            ),
         };
         let inside = if record.parent.is_some() { "↳ " } else { "" };
         let undone = if act.is_undone { " (undone)" } else { "" };
