@@ -64,6 +64,7 @@ __all__ = [
     "plain_json",
     "run",
     "sort_key",
+    "without_folder_addresses",
 ]
 
 __version__: Final[str]
@@ -560,8 +561,11 @@ def close_all() -> None:
 def has_address(bootstrap: str, timeout_seconds: int) -> bool:
     """Return whether a bootstrap has an IP address, or a name whose look-up finds one in time."""
 
-def fail_clients_of_folder(address: str, folder: PathLike[str], /) -> str:
-    """Make all calls to a deleted or replaced folder raise `FolderError`. Return its text."""
+def fail_clients_of_folder(address: str, text: str, /) -> None:
+    """Make all calls to the folder with this address raise `FolderError` with that text."""
+
+def without_folder_addresses(text: str, /) -> str:
+    """Replace the made-up address of a folder by the folder's path, or by `this folder`."""
 
 def is_on_nfs(path: PathLike[str], /) -> bool:
     """Return whether a path is on the network file system NFS."""

@@ -130,9 +130,12 @@ def test_rolling_update_and_one_upgrade_change_a_package(tmp_path):
             assert "awaits an upgrade" in status
             assert "tea: 1.0 needed, 2.0 found" in status
             assert hosts.metrics(0)["concoord_awaits_upgrade"] == 1
+            assert hosts.ask("status", "--wait").startswith("health: survives")
             hosts.update(1, 2)
             assert upgrade.wait() == 0, hosts.logs()
             assert f"Next, give {hosts.addresses[2]} this Python" in hosts.log("upgrade")
+            assert "The data before the conversion is in" in hosts.log("upgrade")
+            assert "migrat" not in hosts.log("upgrade").lower()
             hosts.await_connected(1)
             hosts.until(lambda: versions[-1] == 2)
             hosts.until(lambda: hosts.is_ready(2))

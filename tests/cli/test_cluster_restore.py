@@ -62,8 +62,9 @@ def test_many_small_items_are_refused_above_the_memory_quota(project, cluster):
     cluster.start(COUNTER)
     # The items have far less than this as bytes, but not as objects.
     cluster.ask("quota", "--memory-quota=2MiB")
-    refused = cluster.run("restore", project.data, "-b", cluster.bootstrap)
-    assert (refused.returncode, "--memory-quota" in refused.stderr) == (REFUSED, True)
+    for options in ["--dry-run"], []:
+        refused = cluster.run("restore", project.data, *options, "-b", cluster.bootstrap)
+        assert (refused.returncode, "--memory-quota" in refused.stderr) == (REFUSED, True)
     assert cluster.ask("call", "getvalue") == "0\n"
 
 

@@ -33,6 +33,10 @@ def test_upgrade_to_an_earlier_version_of_a_file_needs_force(tmp_path):
         assert "earlier version" not in upgrade(1, "Shop"), "the cluster has this version now"
         assert "earlier version" not in upgrade(1, "--rollback"), "a rollback goes back on purpose"
         assert REFUSAL in upgrade(20, "Shop", code=8)
+        undone = upgrade(1, "Shop", code=8)
+        assert "a rollback has undone this version of shop.py" in undone
+        assert "out of date" not in undone
+        assert "earlier version" not in upgrade(1, "Shop", "--force")
 
     records = map(json.loads, (tmp_path / "audit").read_text().splitlines())
     details = {it["detail"] for it in records if it["event"] == "code"}

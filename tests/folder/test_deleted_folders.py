@@ -93,18 +93,19 @@ print(concoord.open("./data", shop).get(shop.Cart, "ada").add(2), outcome(cart.a
     assert project.output(PROGRAM + again).startswith("1 FolderError")
 
 
-def test_moved_folder_loses_nothing(project: Project) -> None:
+def test_moved_folder_ends_its_sessions_and_loses_nothing(project: Project) -> None:
     moved = project.folder / "moved"
-    with project.running(PROGRAM + "import time") as program:
+    with project.running(PROGRAM) as program:
         assert program.ask("cart.add(1)") == "1"
         project.data.rename(moved)
-        # Both the program and the replica check the folder in this time.
-        assert program.ask("time.sleep(1.2) or cart.add(2)") == "2"
-        assert program.ask("concoord.open('./moved').get(shop.Cart, 'ada').add(3)") == "3"
+        until(lambda: program.ask("is_watching()") == "False")
+        error = program.ask("outcome(cart.add, 2)")
+        assert error.startswith(f"FolderError: {project.data} was moved while it was open")
+        assert program.ask("concoord.open('./moved').get(shop.Cart, 'ada').add(3)") == "2"
     until(lambda: not project.processes())
     assert not list(moved.glob("*/socket-*"))
     moved.rename(project.data)
-    assert project.output(OPEN + "print(cart.show())") == "[1, 2, 3]"
+    assert project.output(OPEN + "print(cart.show())") == "[1, 3]"
 
 
 @pytest.mark.parametrize("destroy", [delete, empty, replace])

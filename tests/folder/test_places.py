@@ -11,7 +11,7 @@ from support.responder import Responder
 
 import concoord
 from concoord._base.place import folder_in
-from concoord.exception import BootstrapError
+from concoord.exception import BootstrapError, FolderError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -40,6 +40,18 @@ def test_path_with_quotes_or_blanks_is_refused_even_if_it_exists(tmp_path, monke
             folder_in(place)
     assert folder_in(f"./{typed}/") == f"./{typed}/"
     assert folder_in(form.format("host:14000")) is None
+
+
+def test_unknown_home_folder_is_refused(project: Project) -> None:
+    advice = "the home folder ~no-such-user is unknown"
+    with pytest.raises(FolderError, match=advice):
+        concoord.open("~no-such-user/data")
+    assert advice in project.command("restore", "saved", "-b", "~no-such-user/data").stderr
+
+
+def test_database_in_memory_gets_advice_about_folders() -> None:
+    with pytest.raises(BootstrapError, match=r"write '\./data'"):
+        concoord.open(":memory:")
 
 
 def test_name_of_a_database_file_is_refused_unless_a_host_has_it(dns: Responder) -> None:

@@ -373,6 +373,9 @@ class Shop:
             raise LookupError(item)
         return started
 
+    def order_carelessly(self):
+        concoord.start_job("q", "task")
+
     @concoord.atomic
     def plan(self):
         concoord.get(Jobs, "q").check_planner()
@@ -388,6 +391,19 @@ def test_atomic_method_starts_a_job_only_if_it_succeeds(objects):
     assert objects.names(Jobs) == objects.names(StoredJob) == []
     assert objects.get(Shop).order("ink", False) == "ink"
     assert objects.get(Jobs, "q").show("ink")["arguments"] == "'ink', express=True"
+
+
+def test_start_job_names_itself_in_a_method_that_is_not_atomic(objects):
+    with pytest.raises(RuntimeError, match=r"^concoord\.start_job needs @concoord\.atomic"):
+        objects.get(Shop).order_carelessly()
+
+
+def test_logged_start_job_keeps_the_error_of_its_release(monkeypatch):
+    monkeypatch.setattr(start, "get", Mock(side_effect=RuntimeError("concoord.get needs")))
+    monkeypatch.setattr(start, "hosted_class", Mock())
+    monkeypatch.setattr(rules, "current", rules.VERSION_5)
+    with pytest.raises(RuntimeError, match=r"^concoord\.get needs"):
+        concoord.start_job("q", "task")
 
 
 def test_start_job_names_the_command_that_adds_its_class():

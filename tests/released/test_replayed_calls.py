@@ -13,6 +13,7 @@ from released.stored_data import KEEP_SESSIONS, Stored
 from support.cluster import PATIENCE_SECONDS
 
 import concoord
+import concoord.proxy
 
 RELEASES = ["2.4", "2.0", "2.1", "2.2", "2.3"]
 """The releases that have `killed-1` and `killed-3`."""
@@ -65,6 +66,16 @@ def test_folder_has_the_recorded_answers(unpack, opened, name):
     with opened(stored) as session:
         check_answers(stored, session)
         check_continuation(stored, session)
+
+
+def test_unused_counter_of_an_old_folder_is_hidden(project, unpack, opened):
+    stored = unpack("2.4/closed-folder")
+    stored.use_stored_python()
+    exported = project.command("export", "-b", "./data").stdout
+    assert '"type":"object"' in exported
+    assert 'counter.Counter","name":""' not in exported
+    with opened(stored) as session:
+        assert not concoord.exists(session.get(concoord.proxy.Counter))
 
 
 def test_folder_has_the_answers_of_its_partial_checkpoint(unpack, opened):

@@ -97,7 +97,7 @@ enum Command {
     /// former member. With -b, it joins one. Replicas that are all listed in the same -b found a
     /// cluster together, once all of them run.
     Replica(Box<replica::Options>),
-    /// Show the members of a cluster and their state
+    /// Show the health of a folder, or the members of a cluster and their state
     Status(status::Options),
     /// List, add, remove or promote members of a cluster
     ///
@@ -117,7 +117,7 @@ enum Command {
     /// Block or unblock the calls of a method
     ///
     /// Changes need the right `admin`. A cluster keeps up to 100 blocks. They also cover calls
-    /// through `concoord.get`, but not those through `self`.
+    /// through `concoord.get`, but not calls through `self`.
     Calls(calls::Options),
     /// List, retry or delete the timers that have failed
     ///

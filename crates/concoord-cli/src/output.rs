@@ -10,6 +10,7 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::sync::OnceLock;
 
+use concoord::without_folder_addresses;
 use concoord_json::{Integers, to_json};
 use concoord_server::observe::escape;
 use serde_json::Value;
@@ -62,9 +63,11 @@ pub(crate) fn say_result(as_json: bool, json: &Value, text: &str) {
     };
 }
 
-/// Prints lines that are not part of the result. Errors are ignored.
+/// Prints lines that are not part of the result, without the made-up address of a folder. Errors are
+/// ignored.
 pub(crate) fn note(text: impl AsRef<str>) {
-    drop(writeln!(io::stderr().lock(), "{}", escape::lines(text.as_ref())));
+    let text = without_folder_addresses(text.as_ref());
+    drop(writeln!(io::stderr().lock(), "{}", escape::lines(&text)));
 }
 
 /// Prints a result to standard error, because standard output has other data.

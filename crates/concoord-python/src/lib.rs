@@ -31,7 +31,7 @@ mod _concoord {
     #[pymodule_export]
     use super::client::exit::{before_fork, close_all};
     #[pymodule_export]
-    use super::client::folders::{fail_clients_of_folder, is_on_nfs};
+    use super::client::folders::{fail_clients_of_folder, is_on_nfs, without_folder_addresses};
     #[pymodule_export]
     use super::client::gather::Gather;
     #[pymodule_export]

@@ -1,4 +1,3 @@
-use std::path::PathBuf;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -56,13 +55,9 @@ pub enum Error {
     /// The replica does not accept this client, for example because it hosts another class.
     #[error("{0}")]
     Refused(String),
-    /// The folder of `concoord.open` was deleted or replaced.
-    #[error(
-        "{} was deleted or replaced while it was open, so its sessions have ended. To use what is \
-         there now, open it again",
-        .0.display()
-    )]
-    FolderGone(PathBuf),
+    /// The folder of `concoord.open` was moved, deleted or replaced. The text says what has happened.
+    #[error("{0}")]
+    FolderGone(String),
     /// The client has no valid key or token for this cluster. The call has not run.
     #[error("{0}")]
     Denied(String),

@@ -113,6 +113,7 @@ mod client;
 mod error;
 mod events;
 mod finding;
+mod folder_addresses;
 pub mod history;
 mod idle_buffer;
 mod indexes;
@@ -147,6 +148,8 @@ pub use concoord_protocol::value::{
 pub use error::{Attempts, Error};
 pub use events::{Event, EventKeys, EventOptions, Events, EventsError};
 pub use finding::Objects;
+#[doc(hidden)]
+pub use folder_addresses::without_folder_addresses;
 pub use indexes::{CountPage, Fields, Filter, Find, Page, Row, ValueCount, ValuePage};
 #[doc(hidden)]
 pub use names::message as dns_message;

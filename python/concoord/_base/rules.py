@@ -196,6 +196,10 @@ class Rules:
 
     The reply to a search with several pages also identifies the item of `each` in each row.
     """
+    names_start_job: bool = _since(6)
+    """The error of `start_job` outside an atomic method names that function, and not `get`."""
+    shows_urls: bool = _since(6)
+    """The short text of a URL of pydantic has the address, and is not `Url()`."""
 
 
 def _of(version: int) -> Rules:

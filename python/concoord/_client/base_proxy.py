@@ -16,6 +16,7 @@ from concoord._client.item_methods import with_frozen_result
 from concoord._client.ownership import Ownership, closed_client
 from concoord._client.session import Session, connection_arguments, lending_client
 from concoord._client.subscriptable import Subscriptable
+from concoord._concoord import without_folder_addresses
 from concoord._values.forwarding import refuse_copy
 from concoord.exception import NoSuchMethodError
 
@@ -131,9 +132,10 @@ class BaseProxy(Subscriptable):
         return Session._of(self._client)  # noqa: SLF001
 
     def __repr__(self) -> str:
-        """Return the class, the name of the object and the replicas."""
+        """Return the class, the name of the object, and the folder or the replicas."""
         name = f" {self._client.name!r}" if self._client.name else ""
-        return f"<{type(self).__name__}{name} at {self._client.bootstrap}>"
+        place = without_folder_addresses(self._client.bootstrap)
+        return f"<{type(self).__name__}{name} at {place}>"
 
     def __deepcopy__(self, _memo: object) -> NoReturn:
         """Raise `TypeError`, since the copy would not have a state of its own."""

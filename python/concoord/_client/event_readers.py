@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from concoord._base.block import refuse_in_block
 from concoord._base.duration import Duration, optional_seconds
 from concoord._client import class_identity
-from concoord._concoord import POLL_WAIT_SECONDS, decode_event
+from concoord._concoord import POLL_WAIT_SECONDS, decode_event, without_folder_addresses
 from concoord.exception import ClosedError
 
 if TYPE_CHECKING:
@@ -123,7 +123,8 @@ class _Reader:
     def __repr__(self) -> str:
         """Return the object and the position."""
         client = self._client
-        return f"<{type(self).__name__} of {client.name!r} at {client.bootstrap}: {self.position}>"
+        place = without_folder_addresses(client.bootstrap)
+        return f"<{type(self).__name__} of {client.name!r} at {place}: {self.position}>"
 
 
 def _end_of(timeout: Duration | None) -> float:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from concoord._base.block import refuse_in_block
 from concoord._base.duration import Duration, to_seconds
 from concoord._client import class_identity
-from concoord._concoord import OtherReplicas, history_page
+from concoord._concoord import OtherReplicas, history_page, without_folder_addresses
 from concoord.exception import HistoryLostError, NoHistoryError
 
 if TYPE_CHECKING:
@@ -240,8 +240,9 @@ class History:
             self._left = 0
         if is_lost:
             message = (
-                f"the replica at {replica} lacks records after position {after}: its history is "
-                f"complete since {self.complete_since:%Y-%m-%d %H:%M:%S} UTC"
+                f"{without_folder_addresses(replica)} lacks records after position {after}: its "
+                f"history is complete since {self.complete_since:%Y-%m-%d %H:%M:%S} UTC. A restore "
+                "leaves such a gap, and so does the deletion of old records"
             )
             raise HistoryLostError(message)
 

@@ -14,12 +14,17 @@ _LOOK_UP_SECONDS = 5
 
 
 def check_addresses(place: str, *, has_classes: bool) -> None:
-    """Raise `BootstrapError` for a URL, a path, or the name of a database file that is no host.
+    """Raise `BootstrapError` for a URL, a path, or the name of a database that is no host.
 
     Only print a notice for any other unknown name. A host often gets its name later than its
     clients start, as under Docker Compose.
     """
     addresses = place.partition("?")[0].strip()
+    if addresses == ":memory:":
+        raise BootstrapError(
+            "ConCoord keeps its objects in a folder: write './data'. For objects that need not "
+            "last, open a temporary folder, or use concoord.testing.LocalObjects in a test"
+        )
     if "://" in addresses:
         raise BootstrapError(
             f"{addresses!r} is a URL: write addresses as 'host1:14000,host2:14000'"

@@ -11,10 +11,11 @@ from concoord._base import rules
 from concoord._base.argument_types import check_type
 from concoord._base.duration import to_seconds
 from concoord._base.hosted_import import is_hosted_import
-from concoord._base.interface import module_name
+from concoord._base.interface import main_module, module_name
 from concoord._base.old_names import keep_old_name
 from concoord._base.place import folder_in
 from concoord._client.base_proxy import BaseProxy
+from concoord._client.folder.files import with_home
 from concoord._client.folder.install import UpgradePolicy, install
 from concoord._client.folder.presence import opening
 from concoord._client.mistaken_addresses import check_addresses
@@ -126,7 +127,7 @@ def _client(
         return Client.patient(text, seconds)
     _refuse_in_hosted_code(folder)
     names = [name for name in map(_hosted_name, classes) if name not in BUILTIN_CLASSES]
-    path = Path(folder).expanduser().resolve()
+    path = with_home(folder).resolve()
     # With the names, a folder whose stored code no longer imports would get the present files.
     keeps_code = upgrade == "never" and os.access(path / "identity", os.F_OK)
     with opening(path, () if keeps_code else names, seconds) as opened:
@@ -156,6 +157,11 @@ def _hosted_name(cls: type) -> str:
         )
     if cls.__qualname__ != cls.__name__:
         raise FolderError(f"the replica can't import {cls.__qualname__}: move it to the top level")
+    if cls.__module__ == "__main__" and not hasattr(sys.modules["__main__"], cls.__name__):
+        raise FolderError(
+            f"the replica can't import {cls.__name__}, because its script runs inside "
+            f"{main_module()}: move the class to a module, and import that module in the script"
+        )
     return f"{module_name(cls)}.{cls.__name__}"
 
 

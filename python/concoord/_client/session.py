@@ -24,7 +24,7 @@ from concoord._client.index_rows import Rows
 from concoord._client.object_names import ObjectNames, _dotted_name, class_client
 from concoord._client.session_batch import Batch
 from concoord._client.transaction import Transaction
-from concoord._concoord import Client
+from concoord._concoord import Client, without_folder_addresses
 from concoord._values.forwarding import NOT_GIVEN
 
 if TYPE_CHECKING:
@@ -632,8 +632,8 @@ class Session:
         self.close()
 
     def __repr__(self) -> str:
-        """Return the replicas and the state."""
-        return f"<Session at {self._client.bootstrap}: {self.state}>"
+        """Return the folder or the replicas, and the state."""
+        return f"<Session at {without_folder_addresses(self._client.bootstrap)}: {self.state}>"
 
 
 class AsyncSession(Session):

@@ -428,7 +428,8 @@ class Host:
         """Warn the caller of a removal that the object's `__concoord_removing__` has failed."""
         caller_warnings.add(
             f"the object of {class_name} is removed, but __concoord_removing__ has not done its "
-            f"work ({type(error).__name__}). See the log of the replica"
+            f"work ({type(error).__name__}). See the log of the replica",
+            is_logged=False,
         )
 
     def warn_of_late_erasure(self, class_names: list[str]) -> None:
@@ -442,7 +443,8 @@ class Host:
         caller_warnings.add(
             f"objects of {', '.join(class_names):.300} may have been removed earlier without an "
             "erasure. If any were descendants of this object, they keep their events and history: "
-            "erase each of them by its name"
+            "erase each of them by its name",
+            is_logged=False,
         )
 
     def warn_of_distant_erasure(self, class_name: str) -> None:

@@ -11,7 +11,7 @@ from concoord._client.base_proxy import BaseProxy
 from concoord._client.folder.commands import address_for
 from concoord._client.object_proxy import BaseObjectProxy
 from concoord._client.session import Session
-from concoord._concoord import Client
+from concoord._concoord import Client, without_folder_addresses
 from concoord._host.code import class_names
 from concoord._host.code.load import LoadError, load_module
 from concoord._jobs.client.tasks import Registry
@@ -78,8 +78,9 @@ def _move(jobs: Any, address: str) -> str | None:
     users = {name for name, at in _connections() if _addresses(at) & _addresses(former)}
     if not users:
         return None
+    place = without_folder_addresses(former).partition("?")[0]
     return (
-        f"-b would move only the queue, and tasks could still write to {former.partition('?')[0]} "
+        f"-b would move only the queue, and tasks could still write to {place} "
         f"through the module's {' and '.join(sorted(users))}. Omit -b, and let the module choose "
         "its cluster, for example by an environment variable. Or keep no other session or proxy "
         "than the queue, and let tasks get their objects from jobs.session"

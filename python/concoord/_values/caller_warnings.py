@@ -22,16 +22,18 @@ CHARS_MAX = 600
 _pending: list[str] = []
 
 
-def add(text: str) -> None:
+def add(text: str, *, is_logged: bool = True) -> None:
     """Warn the caller of the running call.
 
     A timer has no caller, so a worker also logs the warning, unless it has logged it recently.
+    A folder prints its log in the caller's terminal. So turn `is_logged` off if a caller is
+    certain, or if the log has the facts already.
     """
     line = " ".join(text[:CHARS_MAX].split())
     if rules.current.warns_callers and line not in _pending and len(_pending) < WARNINGS_MAX:
         _pending.append(line)
         signs.add("a warning")
-        if rules.is_worker:
+        if rules.is_worker and is_logged:
             _log_once(line)
 
 

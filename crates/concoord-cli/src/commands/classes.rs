@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use concoord::{Client, Options as ClientOptions};
+use concoord_core::builtin::counter;
 use concoord_protocol::classes::{ClassKind, ClassList, ClassSummary};
 use concoord_protocol::code::Code;
 use concoord_protocol::fingerprint::{RULE, marked_class};
@@ -38,7 +39,11 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let timeout = options.timeout;
     let client_options = ClientOptions { timeout, ..ClientOptions::default() };
     let client = Client::connect(&options.cluster.bootstrap(), client_options)?;
-    let list = cluster_classes::list(&client, true)?;
+    let mut list = cluster_classes::list(&client, true)?;
+    // The user has not chosen the default class of a folder.
+    if options.cluster.open_folder().is_some() && list.default_class == counter::CLASS {
+        list.default_class.clear();
+    }
     let code = match cluster_classes::code(&client) {
         // A token may list the classes, but not read their code.
         Err(Failure { exit: Exit::Refused, message }) if options.write.is_none() => {

@@ -67,14 +67,21 @@ fn show(options: &Options) -> Result<(), Failure> {
     let agreed_ms = latest.agreed_ms.unwrap_or_default();
     let ahead = time_ahead(latest);
 
+    let noun = options.cluster.noun();
     let mut text = format!("agreed time: {}", utc(agreed_ms));
     if let Some(ahead) = ahead {
         text += &format!(
-            "\nTIME AHEAD  the cluster's time stands still at {}, {} ahead. If the clocks are right now, \
+            "\nTIME AHEAD  {noun}'s time stands still at {}, {} ahead. If the clocks are right now, \
              run `concoord clock reset`",
             utc(latest.entry_ms),
             Rounded(ahead)
         );
+    }
+    let time_ahead_seconds = ahead.unwrap_or_default().as_secs_f64();
+    if options.cluster.open_folder().is_some() {
+        let json = json!({ "agreed": utc(agreed_ms), "time_ahead_seconds": time_ahead_seconds });
+        say_result(options.json, &json, &text);
+        return Ok(());
     }
     let mut rows = vec![vec!["REPLICA".to_owned(), "CLOCK".to_owned()]];
     rows.extend(hosts.iter().map(|(address, report)| vec![address.to_string(), in_words(report)]));
@@ -87,7 +94,7 @@ fn show(options: &Options) -> Result<(), Failure> {
     });
     let json = json!({
         "agreed": utc(agreed_ms),
-        "time_ahead_seconds": ahead.unwrap_or_default().as_secs_f64(),
+        "time_ahead_seconds": time_ahead_seconds,
         "clocks": Vec::from_iter(clocks),
     });
     say_result(options.json, &json, &format!("{text}\n\n{}", table(&rows)));
@@ -128,13 +135,11 @@ fn reset(options: &Options) -> Result<(), Failure> {
         let result = call(&client, ObjectName::default(), method, vec![agreed_ms.into()], timeout)?;
         back = Duration::from_millis(result.to().ok_or_else(unexpected_answer)?);
     }
+    let noun = options.cluster.noun();
     let text = if back.is_zero() {
-        format!(
-            "nothing to reset: the cluster's time follows the clocks, which show {}",
-            utc(agreed_ms)
-        )
+        format!("nothing to reset: {noun}'s time follows the clocks, which show {}", utc(agreed_ms))
     } else {
-        format!("the cluster's time went back by {}, to {}", Rounded(back), utc(agreed_ms))
+        format!("{noun}'s time went back by {}, to {}", Rounded(back), utc(agreed_ms))
     };
     let json = json!({ "agreed": utc(agreed_ms), "back_seconds": back.as_secs_f64() });
     say_result(options.json, &json, &text);

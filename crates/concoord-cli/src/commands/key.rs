@@ -20,6 +20,7 @@ use concoord_protocol::operation::Operation;
 use concoord_protocol::view::Member;
 use concoord_server::date::{timestamp, wall_ms};
 use concoord_server::net::own_address::local_address;
+use concoord_server::storage::shell_word;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 use serde_json::json;
@@ -54,8 +55,8 @@ pub(crate) enum Command {
     },
     /// Create a token with limited rights, for a program
     ///
-    /// The token opens one cluster, and those that restore its backups. If no cluster on this host uses
-    /// the key file, and there is no -b, the token opens each cluster that has the key.
+    /// The token opens one cluster, and each cluster that restores its backups. If no cluster on this host
+    /// uses the key file, and there is no -b, the token opens each cluster that has the key.
     Client(Box<NewToken>),
     /// Make a running cluster refuse all existing tokens with a name
     Revoke {
@@ -326,8 +327,13 @@ fn rotate(cluster: &ClusterOptions) -> Result<(), Failure> {
     say(format!("key {} is now the primary key of all replicas", new.public().id()));
     note("Renew your copy of the key outside the cluster: new backups need it.");
     note("Give your programs new tokens. Then remove the old keys:");
+    // The path of a folder takes no options.
+    let place = cluster.open_folder().map_or_else(
+        || format!("'{}'", cluster.bootstrap()),
+        |folder| format!("{} --key {}", shell_word(&folder), shell_word(&path)),
+    );
     for key in old.ring().keys() {
-        note(format!("  concoord key remove {} -b '{}'", key.public().id(), cluster.bootstrap()));
+        note(format!("  concoord key remove {} -b {place}", key.public().id()));
     }
     Ok(())
 }

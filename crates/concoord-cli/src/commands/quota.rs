@@ -29,7 +29,7 @@ pub(crate) struct Options {
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     memory_quota: Option<u64>,
     /// Set how many bytes of events it keeps of hosted objects, and also of the others. It limits the
-    /// list of built-in objects with readers, too: those that don't fit lose their readers
+    /// list of built-in objects with readers, too: the objects that don't fit lose their readers
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     events: Option<u64>,
     /// Set the age at which events are dropped, such as 30d; 0 drops them only for space

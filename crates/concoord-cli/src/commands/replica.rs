@@ -115,8 +115,8 @@ pub(crate) struct Options {
     metrics: Option<SocketAddr>,
     /// The Python that hosts the classes; repeat the option before an upgrade to another Python
     ///
-    /// The default is the Python into which ConCoord was installed, then that of VIRTUAL_ENV, then
-    /// python3.
+    /// The default is the Python into which ConCoord was installed, then the Python of VIRTUAL_ENV,
+    /// then python3.
     #[arg(long)]
     python: Vec<PathBuf>,
     /// Stay a voter if this host has another Python or other packages than the cluster
@@ -138,7 +138,7 @@ pub(crate) struct Options {
     slow_call: Option<Duration>,
     /// The memory for Python objects that are not in use [default: an eighth of the memory, at most 1GiB]
     ///
-    /// This estimate leaves out objects above 1 MiB, and those changed since the last checkpoint.
+    /// This estimate leaves out objects above 1 MiB, and objects changed since the last checkpoint.
     /// For tests, `'10 objects'` sets a number.
     #[arg(long, value_parser = cache_limit, value_name = "SIZE")]
     cache: Option<CacheLimit>,

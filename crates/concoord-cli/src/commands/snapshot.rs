@@ -7,7 +7,9 @@ use std::io::{self, BufWriter};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use concoord::transport::is_folder_address;
 use concoord_auth::{KeyStore, Signed};
+use concoord_core::builtin::counter;
 use concoord_core::format::durable::{Content, Snapshot, SnapshotSummary};
 use concoord_protocol::message::{Request, SnapshotMetadata};
 use concoord_server::node::config::{Backup, FieldMatching};
@@ -222,7 +224,7 @@ fn describe(
 ) -> Result<Json, Failure> {
     let SnapshotSummary { view, sessions, calls, code, .. } =
         snapshot.summary().map_err(Failure::failed)?;
-    Ok(json!({
+    let mut json = json!({
         "object": metadata.class,
         "code": code.fingerprint,
         "cluster": view.cluster.to_string(),
@@ -236,5 +238,11 @@ fn describe(
         "object_bytes": object_bytes,
         "written": utc(metadata.written_ms),
         "signed_by": signer,
-    }))
+    });
+    // A folder has no members, and the user has not chosen its default class.
+    let is_of_folder = view.voters().any(|it| it.address.as_ip().is_some_and(is_folder_address));
+    if is_of_folder && let Some(fields) = json.as_object_mut() {
+        fields.retain(|name, value| name != "members" && *value != counter::CLASS);
+    }
+    Ok(json)
 }

@@ -1,5 +1,6 @@
 //! `concoord status`: shows the status of each member of a cluster.
 
+mod folder;
 mod waiting;
 
 use std::time::Duration;
@@ -50,6 +51,14 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
+    if let Some(path) = options.cluster.open_folder() {
+        if options.wait.is_some() {
+            return Err(Failure::usage(
+                "--wait is for the hosts of a cluster: omit it for a folder",
+            ));
+        }
+        return folder::show(options, &path);
+    }
     let Some(limit) = options.wait else { return show(options) };
     let may_stop_a_host = waiting::wait(&options.cluster.bootstrap(), options.timeout, limit)?;
     show(options)?;
@@ -506,6 +515,24 @@ REPLICA          ROLE      APPLIED  DIGEST            SESSIONS  CLIENTS   CALLS 
         assert!(obstacle(30, 20, false).unwrap().starts_with("AT RISK"));
         assert!(obstacle(40, 30, true).is_some());
         assert_eq!(obstacle(50, 40, true), None, "new calls don't prolong the wait");
+    }
+
+    #[test]
+    fn wait_does_not_expect_calls_to_run_at_a_replica_that_awaits_an_upgrade() {
+        let view = view();
+        let members = [0, 1, 2].map(member);
+        let obstacle = |committed| {
+            let mut statuses = [0, 1, 2].map(|n| status(n, &view));
+            statuses[2].reason = Status::AWAITS_UPGRADE.into();
+            statuses[2].applied = 1;
+            statuses[2].committed = committed;
+            let answers =
+                members.iter().zip(statuses).map(|(it, status)| (it, Role::Voter, Ok(status)));
+            let answers = Vec::from_iter(answers);
+            waiting::Readiness::default().obstacle(&Verdict::new(&answers, &Vec::new()), &answers)
+        };
+        assert!(obstacle(11).is_some(), "it must have stored the calls");
+        assert_eq!(obstacle(12), None);
     }
 
     #[test]

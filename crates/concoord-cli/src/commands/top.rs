@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use concoord::Error;
+use concoord::{Error, without_folder_addresses};
 use concoord_json::activity_to_json;
 use concoord_protocol::activity::Activity;
 use concoord_protocol::address::Address;
@@ -44,6 +44,10 @@ pub(crate) struct Options {
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let timeout = options.timeout;
+    let is_folder = options.cluster.open_folder().is_some();
+    if is_folder && options.member.is_some() {
+        return Err(Failure::usage("--member is for a cluster: omit it for a folder"));
+    }
     let boot = find_member(&options.cluster.bootstrap(), options.member.as_ref(), timeout)?;
     let before = ask(&boot, timeout)?;
     std::thread::sleep(options.interval);
@@ -51,6 +55,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let mut json = activity_to_json(&interval.after);
     if let Json::Object(fields) = &mut json {
         fields.insert("busy_share".into(), interval.share(|it| it.busy).into());
+        fields.retain(|name, _| !is_folder || name != "replica");
     }
     let parts = [interval.summary(), interval.methods(), sizes(&interval.after)];
     say_result(options.json, &json, &parts.join("\n\n"));
@@ -99,6 +104,7 @@ impl Interval {
 
     fn summary(&self) -> String {
         let Activity { replica, uptime, running, waiting, refused, .. } = &self.after;
+        let replica = without_folder_addresses(&replica.to_string());
         let running = running.iter().filter(|it| !it.age.is_zero());
         let running = running.map(|it| format!("Now {}.", escape::line(&it.to_string())));
         let first = format!(

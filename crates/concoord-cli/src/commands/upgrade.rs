@@ -18,7 +18,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use concoord::{Arguments, CallOptions, Client, Error, Options as ClientOptions, Value, status_of};
+use concoord::{
+    Arguments, CallOptions, Client, Error, Options as ClientOptions, Value, status_of,
+    without_folder_addresses,
+};
 use concoord_protocol::activity::{ClassProgress, MigrationStatus};
 use concoord_protocol::classes::{ClassChanges, Intent, UpgradeRequest};
 use concoord_protocol::code::{Code, Direction, FORMER_NAMES, UpgradeOptions};
@@ -35,9 +38,10 @@ use serde_json::{Value as Json, json};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use self::conversion::Voters;
+use self::earlier_files::Returning;
 pub(crate) use self::new_code::CLASS_PART;
 use self::plan::{Cluster, Plan, Wanted};
-use self::progress::Progress;
+use self::progress::{Progress, Rewriting};
 use self::report::Report;
 use crate::class_modules;
 use crate::cluster_classes;
@@ -109,7 +113,7 @@ pub(crate) struct Options {
     #[arg(long, conflicts_with_all = ["classes", "rename", "packages", "tasks", "keep_missing", "drop_values"])]
     rollback: bool,
 
-    /// Install a version of a file that an earlier upgrade has replaced
+    /// Install a version of a file that an earlier upgrade or a rollback has replaced
     ///
     /// With --rollback: roll back even if values are lost, or a migration may have changed their meaning.
     #[arg(long)]
@@ -202,6 +206,11 @@ pub(crate) fn run(options: &Options, installed: Option<PathBuf>) -> Result<(), F
         }
         return repeated_calls::run(folder, &options.cluster, options.python.clone().or(installed));
     }
+    if options.wait && options.cluster.open_folder().is_some() {
+        return Err(Failure::usage(
+            "--wait is for the hosts of a cluster. A folder is converted when it is opened",
+        ));
+    }
     let boot = options.cluster.bootstrap();
     // The replica of a folder never awaits an upgrade.
     let mut voters =
@@ -260,7 +269,7 @@ fn plan_and_carry_out(
     } else {
         plan_from_files(options, &client, &cluster, &python)?
     };
-    let returning = earlier_files::carry_over(old, &mut new);
+    let returning = earlier_files::carry_over(old, &mut new, options.rollback);
     // The findings come first, because --force does not overcome them.
     let refusal = report_findings(options, &findings, &plan, &python)?;
     let outdated = check_earlier_files(options, returning, &findings.dropped_constraints)?;
@@ -292,31 +301,45 @@ fn plan_and_carry_out(
     Ok(Ending::Done)
 }
 
-/// Checks the `files` that return to a version which an upgrade has replaced, and warns of the
-/// constraints that the new code drops. Fails if the files are refused, but returns the reason in a
+/// Checks the files that return to a version which an upgrade or a rollback has replaced, and warns of
+/// the constraints that the new code drops. Fails if the files are refused, but returns the reason in a
 /// dry run.
 fn check_earlier_files(
     options: &Options,
-    files: Vec<String>,
+    Returning { earlier, undone }: Returning,
     dropped_constraints: &[String],
 ) -> Result<Option<String>, Failure> {
     let report = options.report();
-    let goes_back = !files.is_empty() && !options.rollback;
+    let undone_files = escape::line(&undone.join(", "));
+    let goes_back = !options.rollback && (!earlier.is_empty() || !undone.is_empty());
     let may_go_back = options.force || options.go_back && dropped_constraints.is_empty();
     if !goes_back || may_go_back {
-        if goes_back {
-            report.earlier_files(files);
+        if goes_back && !earlier.is_empty() {
+            report.earlier_files(earlier);
+        }
+        if goes_back && !undone.is_empty() {
+            report.warning(&format!(
+                "this upgrade installs the version of {undone_files} that a rollback has undone"
+            ));
         }
         dropped_constraints.iter().for_each(|text| report.warning(text));
         return Ok(None);
     }
-    let mut lines = vec![format!(
-        "an upgrade has replaced this version of {}, so the files on this host may be out of date",
-        escape::line(&files.join(", "))
-    )];
+    let mut lines = Vec::new();
+    if !earlier.is_empty() {
+        lines.push(format!(
+            "an upgrade has replaced this version of {}, so the files on this host may be out of date",
+            escape::line(&earlier.join(", "))
+        ));
+    }
+    if !undone.is_empty() {
+        lines.push(format!("a rollback has undone this version of {undone_files}"));
+    }
     lines.extend_from_slice(dropped_constraints);
     if options.events {
         Report::needs_force();
+    } else if earlier.is_empty() {
+        lines.push("Correct the files. To install this version again, add --force.".into());
     } else {
         lines.push("Update the files. To go back to this version, add --force.".into());
     }
@@ -428,6 +451,7 @@ fn carry_out(
 
     let (steps, classes) = (steps.join("; "), options.classes.join(" and "));
     let named = plan.named.join(" and ");
+    let noun = options.cluster.noun();
     let mut result = json!({
         "changed": changed,
         "upgraded": !requests.is_empty() && !options.dry_run && !options.rehearse,
@@ -437,19 +461,18 @@ fn carry_out(
     });
     if let Some((reason, fields)) = refusal.zip(result.as_object_mut()) {
         options.report().warning(&format!("this would be refused: {reason}"));
-        fields.insert("refusal".into(), reason.into());
+        fields.insert("refusal".into(), without_folder_addresses(&reason).into());
     }
     let text = match (requests.is_empty(), options.dry_run) {
         (true, _) if plan.named.is_empty() => "there is nothing to change".into(),
-        (true, _) => format!("the cluster already runs this version of {named}"),
+        (true, _) => format!("{noun} already runs this version of {named}"),
         (false, true) if options.rollback => format!("a rollback would {steps}"),
         (false, true) => format!("an upgrade would {steps}"),
         (false, false) => {
-            let will =
-                if options.rehearse { "This rehearses an upgrade that would" } else { "This will" };
-            let notice = format!("{will} {steps}. {}", pause_notice(plan, old, new));
+            let rewriting = Rewriting::of(conversion.is_some());
+            let notice = notice(options, &steps, pause_notice(plan, old, new, rewriting));
             let (taken, status) = perform(client, options, &notice, requests, options.rehearse)?;
-            status.iter().for_each(|status| note(progress::summary(status, plan)));
+            status.iter().for_each(|status| note(progress::summary(status, plan, rewriting)));
             if let Some((status, result)) =
                 status.zip(result.as_object_mut()).filter(|_| options.rehearse)
             {
@@ -458,8 +481,7 @@ fn carry_out(
                     status.classes.iter().map(|(name, it)| (name, it.total)).collect(),
                 );
             }
-            let what =
-                if plan.changes_classes() || classes.is_empty() { "the cluster" } else { &classes };
+            let what = if plan.changes_classes() || classes.is_empty() { noun } else { &classes };
             success_text(options, what, taken)
         }
     };
@@ -468,6 +490,12 @@ fn carry_out(
         voters.finish_conversion(options.backups.as_deref());
     }
     Ok(())
+}
+
+/// Says which `steps` the upgrade or its rehearsal takes, and what `pause` the calls have to expect.
+fn notice(options: &Options, steps: &str, pause: &str) -> String {
+    let will = if options.rehearse { "This rehearses an upgrade that would" } else { "This will" };
+    format!("{will} {steps}. {pause}")
 }
 
 /// Says that the upgrade of `what`, its rehearsal or a rollback has succeeded.
@@ -681,14 +709,14 @@ fn perform(
     let copy_limit = limits.min_by_key(|(bytes, _)| *bytes);
     first.options = UpgradeOptions { is_rehearsal, copy_limit, ..first.options.clone() };
     note(notice);
-    let progress = Progress { boot, view, code: first.code.digest() };
+    let rewriting = Rewriting::of(first.options.conversion.is_some());
+    let progress = Progress { boot, view, code: first.code.digest(), rewriting };
     let show = |line: &str| {
-        // The events have no notice that would tell the two migrations apart.
-        let label = if options.events && is_rehearsal { "Rehearsal: " } else { "" };
+        let label = if is_rehearsal { "Rehearsal: " } else { "" };
         options.report().progress(&format!("{label}{line}"));
     };
     let started = Instant::now();
-    progress.show_during(show, || requests.iter().try_for_each(|it| upgrade(client, it)))?;
+    progress.show_during(&show, || requests.iter().try_for_each(|it| upgrade(client, it)))?;
     let taken = started.elapsed();
     let status = progress.of_members().next();
     Ok((taken, status))
@@ -876,9 +904,11 @@ fn upgrade(client: &Client, request: &UpgradeRequest) -> Result<(), Failure> {
     Err(failure)
 }
 
-fn pause_notice(plan: &Plan, old: &Code, new: &Code) -> &'static str {
-    if plan.changes.migrated_classes(old, new).is_empty() {
-        "No object needs a migration. Calls wait only while the cluster switches to the new code."
+fn pause_notice(plan: &Plan, old: &Code, new: &Code, rewriting: Rewriting) -> &'static str {
+    if rewriting == Rewriting::Conversion {
+        "The objects are converted in the background. Calls wait only at the end."
+    } else if plan.changes.migrated_classes(old, new).is_empty() {
+        "No object needs a migration. Calls wait only during the switch to the new code."
     } else {
         "Objects that need it migrate in the background. Calls wait only at the end."
     }

@@ -18,7 +18,7 @@ pub(crate) struct Options {
     /// The module, and its variable with the `Jobs` that has the tasks, such as billing:jobs
     #[arg(value_name = "MODULE:JOBS")]
     jobs: String,
-    /// The replicas [default: those that the module has given its `Jobs`]
+    /// The replicas [default: the replicas that the module has given its `Jobs`]
     #[arg(short, long, value_name = "BOOTSTRAP")]
     boot: Option<String>,
     /// How many jobs run at the same time

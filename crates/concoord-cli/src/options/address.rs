@@ -17,10 +17,10 @@ pub(crate) const PORTS: std::ops::RangeInclusive<u16> = 14000..=15000;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct AddressOptions {
-    /// Address of the replica; 0.0.0.0 listens on all addresses [default: that of this host]
+    /// Address of the replica; 0.0.0.0 listens on all addresses [default: the address of this host]
     #[arg(short, long, value_parser = listen_address::ip)]
     addr: Option<IpAddr>,
-    /// Port of the replica [default: that of its default data folder, or the first free one of
+    /// Port of the replica [default: the port of its default data folder, or the first free port of
     /// 14000-15000]
     #[arg(short, long, value_parser = crate::options::parse::port)]
     port: Option<u16>,

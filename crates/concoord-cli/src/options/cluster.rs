@@ -55,6 +55,17 @@ impl ClusterOptions {
         folder_in(&self.boot).filter(|folder| ClosedFolder::exists(folder))
     }
 
+    /// Returns the folder whose running replica `-b` names. The Python package opens a folder that the user
+    /// has named, and then passes the bootstrap of its replica.
+    pub(crate) fn open_folder(&self) -> Option<PathBuf> {
+        self.boot.parse::<Bootstrap>().ok()?.folder().map(PathBuf::from)
+    }
+
+    /// Returns `the folder` or `the cluster`.
+    pub(crate) fn noun(&self) -> &'static str {
+        if self.open_folder().is_some() { "the folder" } else { "the cluster" }
+    }
+
     pub(crate) const fn key(&self) -> &KeyOption {
         &self.key
     }

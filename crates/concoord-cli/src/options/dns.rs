@@ -33,7 +33,7 @@ pub(crate) struct DnsOptions {
     /// How long resolvers may cache the records, up to 1d [default: 5s]
     #[arg(long, value_name = "DURATION", requires = "domainname", value_parser = ttl())]
     dns_ttl: Option<u32>,
-    /// Address for DNS queries, or several separated by commas [default: that of the replica]
+    /// Address for DNS queries, or several separated by commas [default: the address of the replica]
     #[arg(
         long,
         value_name = "ADDRESS",

@@ -33,8 +33,13 @@ pub(crate) fn ask<'a>(
 /// Describes the disk with the least room.
 pub(crate) fn to_line(disks: &[(&Address, DiskStatus)]) -> Option<String> {
     let (address, disk) = disks.iter().min_by_key(|(_, disk)| (disk.room, disk.free))?;
+    Some(format!("fullest disk: {}, at {address}", space(disk)))
+}
+
+/// Describes the free space of a disk.
+pub(crate) fn space(disk: &DiskStatus) -> String {
     let [free, size, room] = [disk.free, disk.size, disk.room].map(Size);
-    Some(format!("fullest disk: {free} of {size} free, room for {room} of new data, at {address}"))
+    format!("{free} of {size} free, room for {room} of new data")
 }
 
 /// Returns an object with the addresses as its keys.

@@ -59,7 +59,9 @@ pub(crate) fn held_by(object: &Value) -> String {
         0 => String::new(),
         others => format!(" and {others} more"),
     };
-    format!(": it is held by {host} (pid {process}, {address}) for {duration}{more}")
+    // The programs of a folder have no address.
+    let address = if address == "-" { String::new() } else { format!(", {address}") };
+    format!(": it is held by {host} (pid {process}{address}) for {duration}{more}")
 }
 
 /// Returns a row for each holder and waiter of an object. Each row begins with the cells in

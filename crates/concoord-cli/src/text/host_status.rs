@@ -107,6 +107,11 @@ impl<'a> Verdict<'a> {
         !self.findings.iter().any(|it| it.is_grave && it.address == address)
     }
 
+    /// Returns the cause and the text of each fault.
+    pub(crate) fn faults(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.findings.iter().map(|it| (it.cause, it.text.as_str()))
+    }
+
     /// Returns the verdict, followed by a line for each fault.
     pub(crate) fn to_lines(&self) -> Vec<String> {
         let verdict = match self.tolerance {

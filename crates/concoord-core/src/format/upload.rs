@@ -128,14 +128,10 @@ impl Upload<'_> {
     ) -> Result<Part, E> {
         let mut hosted = NamedChanges::default();
         let mut hosted_bytes = 0;
-        let mut records = Changes::default();
-        for (name, table) in self.view.tables().iter().filter(|(name, _)| !is_staged(name)) {
+        let tables = self.view.tables().iter();
+        for (name, table) in tables.filter(|(name, _)| !is_staged(name) && *name != TABLE) {
             for read in self.view.reader().records(table, &[]) {
                 let (key, record) = read?;
-                if name == TABLE {
-                    records.put(key, record.version, record.value);
-                    continue;
-                }
                 let bytes = RECORD_BYTES + key.len() + record.value.len();
                 if hosted_bytes > 0 && hosted_bytes + bytes > self.piece_bytes {
                     let batch = Batch::Hosted(std::mem::take(&mut hosted));
@@ -151,8 +147,19 @@ impl Upload<'_> {
             let last = self.send_batch(Batch::Hosted(hosted), &mut send)?;
             send(last)?;
         }
-        let last = LastBatch { state: self.state.clone(), records, secret: self.secret };
-        self.send_batch(Batch::Last(last), &mut send)
+        self.send_batch(Batch::Last(self.last_batch()?), &mut send)
+    }
+
+    /// Reads the part of the state that a replica keeps in memory.
+    pub(crate) fn last_batch(&self) -> Result<LastBatch, StoreError> {
+        let mut records = Changes::default();
+        if let Some(table) = self.view.tables().get(TABLE) {
+            for read in self.view.reader().records(table, &[]) {
+                let (key, record) = read?;
+                records.put(key, record.version, record.value);
+            }
+        }
+        Ok(LastBatch { state: self.state.clone(), records, secret: self.secret })
     }
 
     /// Sends the pieces of a batch but the last one, and returns the last one.
@@ -170,7 +177,7 @@ impl Upload<'_> {
     }
 }
 
-fn encode(content: &impl Serialize) -> Vec<u8> {
+pub(crate) fn encode(content: &impl Serialize) -> Vec<u8> {
     postcard::to_vec(content).expect("encoding into memory can't fail")
 }
 

@@ -3,7 +3,8 @@
 //!
 //! The first call of an object creates it. After each step, an object in its initial state is
 //! deleted, since the next call creates it again. It stays if it has parked calls, timers or
-//! watchers, if it was created with arguments, or if the cluster was founded with it.
+//! watchers, if it was created with arguments, or if the cluster was founded with it. The counter with
+//! which a folder is founded stays, too, but is hidden until a client uses it.
 //!
 //! A method that has to wait returns `Reply::Parked`, and a later step ends the call with
 //! `Context::answer`. When a session ends, its parked calls are cancelled first
@@ -31,7 +32,7 @@ use super::state::State;
 use super::stored_objects::{self, Instances};
 use super::waits::Due;
 use super::watch_calls;
-use crate::builtin::{keyspace, map};
+use crate::builtin::{counter, keyspace, map};
 use crate::classes::{Class, Classes};
 use crate::error::RestoreError;
 use crate::object::{BoundCall, Context, Object, ObjectEffect, Output, Reply, Step};
@@ -52,6 +53,12 @@ enum Ran {
     Ended(Outcome),
     /// The call waits, at most until that log time.
     Parked(Option<u64>),
+}
+
+/// Whether the first object of a cluster only keeps a hosted class from being the default class. Each
+/// folder is founded with such a counter.
+pub(super) fn is_placeholder(state: &State, first: &dyn Object) -> bool {
+    state.catalog.has_worker() && first.interface().class == counter::CLASS && first.is_initial()
 }
 
 /// The instances.
@@ -77,12 +84,23 @@ impl Objects {
 
     /// Whether the object exists for clients: it is not just kept for its watchers.
     pub(super) fn is_listed(&self, state: &State, id: ObjectId) -> bool {
+        if self.is_hidden(state, id) {
+            return false;
+        }
         self.instances.get(&id).is_some_and(|object| {
             state.watches.count(id) == 0
                 || !object.is_initial()
                 || id == ObjectId::FIRST
                 || state.directory.configured.contains_key(&id)
         })
+    }
+
+    /// Whether this is the counter that a folder was founded with, and no client uses it.
+    pub(super) fn is_hidden(&self, state: &State, id: ObjectId) -> bool {
+        id == ObjectId::FIRST
+            && state.view.version >= Version::V6
+            && !state.directory.configured.contains_key(&id)
+            && self.get(Some(id)).is_some_and(|object| is_placeholder(state, object))
     }
 
     /// Creates an object in its initial state; `None` if this program lacks the class.
@@ -334,10 +352,11 @@ impl Objects {
     pub(super) fn create(&mut self, at: &mut Applying<'_>, class: &str, call: &Call) {
         // An object that is only watched has a name, but does not exist yet.
         let known = at.state.directory.find(class, &call.object.name);
-        if let Some(object) = self.get(known) {
+        if let Some(object) = self.get(known.filter(|id| !self.is_hidden(at.state, *id))) {
             at.finish(call.id(), self.answer_creation(object, call));
         } else if !self.run(at, class, call, INIT)
             && let Some(id) = at.state.directory.find(class, &call.object.name)
+            && !self.is_hidden(at.state, id)
         {
             // The arguments were refused, so the next attempt must find no object.
             self.drop_instance(id);

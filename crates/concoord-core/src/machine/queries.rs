@@ -3,7 +3,7 @@
 //! The state knows the holders and waiters of each object: an object registers each session that
 //! holds something, and each call that waits. So the classes need no code to show them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
 use std::ops::Bound;
 
@@ -48,10 +48,15 @@ pub(super) fn code(state: &State, arguments: &Arguments) -> Value {
 /// Lists the classes.
 pub(super) fn classes(state: &State, objects: &Objects) -> ClassList {
     let (catalog, classes) = (&state.catalog, objects.classes());
-    let mut only_watched = BTreeMap::<&str, usize>::new();
-    for id in state.watches.objects().filter(|id| !objects.is_listed(state, *id)) {
+    let mut unlisted = BTreeMap::<&str, usize>::new();
+    let mut ids = BTreeSet::from_iter(state.watches.objects());
+    ids.retain(|id| !objects.is_listed(state, *id));
+    if objects.is_hidden(state, ObjectId::FIRST) {
+        ids.insert(ObjectId::FIRST);
+    }
+    for id in ids {
         let class = state.directory.name(id).map_or("", |name| &name.class);
-        *only_watched.entry(class).or_default() += usize::from(!catalog.code.has(class));
+        *unlisted.entry(class).or_default() += usize::from(!catalog.code.has(class));
     }
     let built_in = classes.iter().filter(|class| class.is_built_in_at(state.view.version));
     let built_in =
@@ -59,8 +64,8 @@ pub(super) fn classes(state: &State, objects: &Objects) -> ClassList {
     let summaries = catalog.own_classes().chain(built_in).map(|class| ClassSummary {
         name: class.name().into(),
         kind: class.kind,
-        objects: (state.directory.count(class.name())
-            - only_watched.get(class.name()).unwrap_or(&0)) as u64,
+        objects: (state.directory.count(class.name()) - unlisted.get(class.name()).unwrap_or(&0))
+            as u64,
         former_names: catalog.former_names(class.name()).map(Into::into).collect(),
     });
     let registered = classes.embedded().filter(|interface| !catalog.embedded.contains(interface));

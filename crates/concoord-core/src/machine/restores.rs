@@ -50,7 +50,9 @@ use concoord_protocol::call::{CallId, SessionId};
 use concoord_protocol::quota::{Refusing, Size};
 use concoord_protocol::unit::Attempt;
 use concoord_protocol::value::{Arguments, Exception, Value};
-use concoord_store::{Checkpoint, NamedChanges, Store, Table, Tables, is_staged, unstaged_name};
+use concoord_store::{
+    Checkpoint, NamedChanges, Store, StoreError, Table, Tables, is_staged, unstaged_name,
+};
 
 use super::Machine;
 use super::applying::{Applying, Effect, outcome_of, raised};
@@ -62,7 +64,7 @@ use super::state::State;
 use super::stored_objects::{self, Instances};
 use crate::error::RestoreError;
 use crate::format::durable::Snapshot;
-use crate::format::upload::{Batch, LastBatch, Part};
+use crate::format::upload::{Batch, LastBatch, Part, Upload, encode};
 use crate::old_versions::machine as version1;
 
 /// Why a restore is refused or dropped.
@@ -196,13 +198,28 @@ fn add_piece(
             Ok(None)
         }
         Batch::Last(last) => {
-            // Small records take far more memory as built-in objects than in the batch.
-            let records = last.records.iter().count() as u64;
-            if batch_bytes + records * RECORD_BYTES > memory_quota {
+            if batch_bytes + overhead_bytes(&last) > memory_quota {
                 return Err(Failure::TooLarge(Size(memory_quota)));
             }
             Ok(Some(last))
         }
+    }
+}
+
+/// Returns the memory that the records take as built-in objects, besides their bytes in the batch.
+fn overhead_bytes(last: &LastBatch) -> u64 {
+    last.records.iter().count() as u64 * RECORD_BYTES
+}
+
+impl Upload<'_> {
+    /// Returns the smallest memory quota with which a cluster accepts the last batch.
+    ///
+    /// # Errors
+    /// If the tables can't be read.
+    pub fn memory_bytes(&self) -> Result<u64, StoreError> {
+        let last = self.last_batch()?;
+        let overhead = overhead_bytes(&last);
+        Ok(encode(&Batch::Last(last)).len() as u64 + overhead)
     }
 }
 

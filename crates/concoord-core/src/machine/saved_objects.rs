@@ -14,12 +14,14 @@ use concoord_protocol::value::Value;
 use concoord_protocol::version::Versions;
 use serde::de::DeserializeOwned;
 
+use super::directory::ObjectId;
 use super::encoding::CapturedState;
+use super::objects::is_placeholder;
 use super::records::{Kind, TABLE};
-use crate::builtin::built_in;
+use crate::builtin::{built_in, counter};
 use crate::error::RestoreError;
 use crate::format::durable::Snapshot;
-use crate::object::SavedItem;
+use crate::object::{Restore, SavedItem};
 use crate::old_versions::machine::old_records;
 
 /// The key and the value of each record of a part of a table.
@@ -107,12 +109,22 @@ impl SavedObjects {
             let id = key.get(1..).unwrap_or_default();
             let (_, name) = names.next_of(id)?.ok_or(RestoreError::UnnamedObject)?;
             let name: ObjectName = decoded(&name)?;
-            if is_wanted(&name.class) {
+            if is_wanted(&name.class) && !self.is_hidden(id, &name, &state)? {
                 let cursors = [&mut items, &mut timers];
                 visit_object(id, &name.class, state, cursors, |part| take(&name, part))?;
             }
         }
         Ok(())
+    }
+
+    /// Whether these parts of a record are the unused counter that a folder was founded with.
+    fn is_hidden(&self, id: &[u8], name: &ObjectName, state: &Bytes) -> Result<bool, RestoreError> {
+        if name.class != counter::CLASS || decoded::<ObjectId>(id)? != ObjectId::FIRST {
+            return Ok(false);
+        }
+        let mut first = counter::Counter::default();
+        first.restore(state)?;
+        Ok(is_placeholder(&self.0.state, &first))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Converts the errors of the client to the exceptions of `concoord.exception`.
 
-use concoord::{Error, Loss, Refusal};
+use concoord::{Error, Loss, Refusal, without_folder_addresses};
 use concoord_convert::value::Decoder;
 use concoord_protocol::transaction::failed_call;
 use pyo3::exceptions::PyValueError;
@@ -45,7 +45,7 @@ pub(crate) fn to_exception(py: Python<'_>, error: &Error) -> PyErr {
             if let Error::Lost { why, .. } = error {
                 return PyErr::from_type(class, (error.to_string(), reason(*why)));
             }
-            PyErr::from_type(class, (error.to_string(),))
+            PyErr::from_type(class, (without_folder_addresses(&error.to_string()),))
         }
         Err(error) => error,
     }

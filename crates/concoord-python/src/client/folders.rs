@@ -9,20 +9,22 @@ use pyo3::types::{PyDict, PyTuple};
 
 use super::exit;
 
-/// Makes all calls of this process to the folder with this address raise `FolderError`, since the
-/// folder was deleted or replaced. Returns the text of that error.
+/// Makes all calls of this process to the folder with this address raise `FolderError` with that text.
 #[pyfunction]
-#[pyo3(signature = (address, folder, /))]
-pub(crate) fn fail_clients_of_folder(
-    py: Python<'_>,
-    address: &str,
-    folder: PathBuf,
-) -> PyResult<String> {
+#[pyo3(signature = (address, text, /))]
+pub(crate) fn fail_clients_of_folder(py: Python<'_>, address: &str, text: String) -> PyResult<()> {
     let address = address.parse()?;
-    let error = Error::FolderGone(folder);
+    let error = Error::FolderGone(text);
     let clients = exit::clients();
     py.detach(|| clients.into_iter().for_each(|client| client.fail_if_at(address, &error)));
-    Ok(error.to_string())
+    Ok(())
+}
+
+/// Replaces the made-up address of a folder in a text by the folder's path, or by `this folder`.
+#[pyfunction]
+#[pyo3(signature = (text, /))]
+pub(crate) fn without_folder_addresses(text: &str) -> String {
+    concoord::without_folder_addresses(text)
 }
 
 /// Returns whether a path is on the network file system NFS.

@@ -15,7 +15,9 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use concoord::transport::{AsyncStream, MemoryListener, listen_in_folder, listen_on_same_host};
+use concoord::transport::{
+    AsyncStream, MemoryListener, is_folder_address, listen_in_folder, listen_on_same_host,
+};
 use concoord_auth::{Channel, Identity};
 use concoord_os::SocketFile;
 use concoord_protocol::address::Address;
@@ -355,10 +357,11 @@ impl Acceptor {
         let Authenticated { connection, reader, identity, source, hello } = authenticated;
         match hello {
             Hello::Client(mut hello) => {
-                hello.origin.address = Some(match source {
-                    Source::Host(ip) => ip,
-                    Source::User(_) => self.listener.address.ip(),
-                });
+                hello.origin.address = match source {
+                    Source::Host(ip) => Some(ip),
+                    Source::User(_) if is_folder_address(self.listener.address) => None,
+                    Source::User(_) => Some(self.listener.address.ip()),
+                };
                 self.clients
                     .serve(connection, reader, hello, (identity, source), connections_max)
                     .await;

@@ -46,7 +46,10 @@ pub(super) fn connect(folder: &Path, address: SocketAddr) -> io::Result<(OwnedFd
 
 /// Returns the name of the socket. It has only the digits of the address, since some file systems
 /// refuse colons.
+///
+/// `shutil.copytree` fails at a socket, and its error shows the name. That failure is right, because the
+/// copy of an open folder can be damaged. So the name gives the advice, in the few bytes that macOS allows.
 fn name(address: SocketAddr) -> String {
     let digits: String = address.ip().to_string().matches(char::is_alphanumeric).collect();
-    format!("{PREFIX}{digits}")
+    format!("{PREFIX}close-to-copy-{digits}")
 }

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import os
 import sys
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from concoord._base.place import folder_advice, folder_in, is_relative_path
-from concoord._client.folder.files import OWN_FOLDER
+from concoord._client.folder.files import OWN_FOLDER, with_home
 from concoord._client.folder.presence import leave_all_folders, opening
 from concoord._concoord import run
 from concoord.exception import FolderError, RefusedError
@@ -25,6 +24,8 @@ _EXIT_NOT_READY = 9
 _EXIT_STORAGE = 10
 _TIMEOUT_SECONDS = 60
 
+_ONLY_FOR_CLUSTERS = {"members", "force-solo", "dns", "route53"}
+
 
 def run_with_folder(arguments: list[str], boot: BootOption) -> int:
     """Run a command line whose `-b` may name a data folder. Keep that folder open meanwhile."""
@@ -36,20 +37,31 @@ def run_with_folder(arguments: list[str], boot: BootOption) -> int:
     if folder is None:
         return _run_with_name(arguments, boot.value.strip())
     command = [word.lower() for word in arguments[1:3]]
+    if command[0] in _ONLY_FOR_CLUSTERS:
+        _complain(
+            f"`concoord {command[0]}` is for clusters, and {folder!r} is a folder: name the "
+            "replicas of a cluster with -b, or see the folder with `concoord status`"
+        )
+        return _EXIT_USAGE
+    try:
+        path = with_home(folder)
+    except FolderError as error:
+        _complain(str(error))
+        return _EXIT_USAGE
     # The command refuses a path that ends with a blank, so add a slash.
-    with_path = boot.replaced(arguments, f"{_path(folder).resolve()}/")
+    with_path = boot.replaced(arguments, f"{path.resolve()}/")
     # These two commands work on the closed folder, and may have to create or repair it first.
     if command[0] == "restore" or "--repeat-calls" in arguments:
         return run(with_path, sys.executable)
     if not _has_data(folder):
-        state = "has no data of ConCoord" if os.path.exists(_path(folder)) else "does not exist"  # noqa: PTH110 - never raises
+        state = "has no data of ConCoord" if os.path.exists(path) else "does not exist"  # noqa: PTH110 - never raises
         _complain(f"the folder {folder!r} {state}: name a folder that `concoord.open` has created")
         return _EXIT_USAGE
     if command[0] in {"export", "sql"} or command == ["snapshot", "save"]:
         return _read(arguments, boot, with_path)
     drops_values = command[0] == "upgrade" and "--drop-values" in arguments
     needs_backup = drops_values and not any(it.startswith("--backups") for it in arguments)
-    options = [f"--backups={_path(folder) / OWN_FOLDER}"] if needs_backup else []
+    options = [f"--backups={path / OWN_FOLDER}"] if needs_backup else []
     return _run_beside_replica(arguments, boot, options=options)
 
 
@@ -97,7 +109,7 @@ def address_for(place: str) -> str:
     folder = folder_in(place)
     if folder is None or not _has_data(folder):
         return place
-    with opening(_path(folder).resolve(), (), _TIMEOUT_SECONDS) as opened:
+    with opening(with_home(folder).resolve(), (), _TIMEOUT_SECONDS) as opened:
         return opened.folder.bootstrap
 
 
@@ -113,12 +125,8 @@ def _run_with_name(arguments: list[str], name: str) -> int:
     return code
 
 
-def _path(folder: str) -> Path:
-    return Path(os.path.expanduser(folder))  # noqa: PTH111 - never raises
-
-
 def _has_data(folder: str) -> bool:
-    return os.access(_path(folder) / "identity", os.F_OK)
+    return os.access(with_home(folder) / "identity", os.F_OK)
 
 
 def _complain(text: str) -> None:

@@ -13,6 +13,7 @@ import sys
 from typing import TYPE_CHECKING
 
 from concoord._client.folder.locks import try_lock
+from concoord._concoord import without_folder_addresses
 
 if TYPE_CHECKING:
     from concoord._client.folder.files import Folder
@@ -87,4 +88,5 @@ class Console:
 
 def shown(records: bytes) -> str:
     """Return lines of the replica's log without their timestamps, levels and module names."""
-    return _LOGGED.sub("concoord: ", _PRINTED.sub("", records.decode(errors="replace")))
+    text = without_folder_addresses(records.decode(errors="replace"))
+    return _LOGGED.sub("concoord: ", _PRINTED.sub("", text))

@@ -7,16 +7,13 @@ import hashlib
 import ipaddress
 import os
 import time
-from typing import TYPE_CHECKING
+from pathlib import Path
 from urllib.parse import quote
 
 from concoord._base.no_fork import no_fork
 from concoord._client.folder.locks import POLL_SECONDS, PrivateFile, try_lock
 from concoord._concoord import is_on_nfs
 from concoord.exception import FolderError
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 OWN_FOLDER = "concoord-open"
 """The subfolder for the files of `concoord.open`.
@@ -136,6 +133,17 @@ class Folder:
     def close(self) -> None:
         """Close the descriptor of the folder."""
         os.close(self.descriptor)
+
+
+def with_home(folder: str) -> Path:
+    """Return a folder's path with the home folder in place of `~` or `~user`."""
+    try:
+        return Path(folder).expanduser()
+    except RuntimeError:
+        raise FolderError(
+            f"{folder} can't be opened, because the home folder {Path(folder).parts[0]} is "
+            "unknown: correct the name, or write the full path"
+        ) from None
 
 
 def _create(path: Path, mode: int) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import importlib
 import os
+import re
 import shlex
 import time
 from pathlib import Path
@@ -31,6 +32,9 @@ UpgradePolicy = Literal["forward", "alone", "always", "never"]
 """When `concoord.open` installs changed files."""
 
 _PACKAGE_ROOT = Path(__file__).parents[3]
+
+_OPTION = re.compile(r"(?<![\w-])--[a-z]")
+"""Finds an option of `concoord upgrade` that a refusal advises."""
 
 
 class _StoredCode(NamedTuple):
@@ -153,12 +157,10 @@ def _upgrade(
         warn(warning)
     outcome = run_upgrade(opening, arguments, f"installing {', '.join(differences)} in {path}")
     if not outcome.has_succeeded:
-        reason = outcome.reason.replace(opening.folder.bootstrap, str(path))
-        reason = reason.replace(opening.folder.address, str(path))
-        reason = edit_command.with_folder(reason, str(path))
+        reason = edit_command.with_folder(outcome.reason, str(path))
         command = _command_line(opening, stored, classes or differences)
         advice = _failure_advice(opening, outcome, command)
-        raise FolderError(f"the classes can't be installed in {path}: {reason}\n{advice}")
+        raise FolderError(f"the classes can't be installed in {path}: {reason}\n{advice}".strip())
     installed = _stored_code(opening)
     if outcome.earlier_files:
         say(f"{path} goes back to an earlier version of {', '.join(outcome.earlier_files)}.")
@@ -183,12 +185,15 @@ def _refuse_namesake(
 
 
 def _failure_advice(opening: Opening, outcome: Outcome, command: str) -> str:
-    """Return the next step after a failed upgrade. `command` repeats the upgrade in a shell."""
+    """Return the command to run after a failed upgrade, or an empty text if no command helps.
+
+    `command` repeats the upgrade in a shell.
+    """
     if outcome.needs_force or outcome.earlier_files:
         command += " --force"
     if outcome.needs_force:
         return (
-            'To use the stored code, update your files or pass upgrade="never". To go back to your '
+            'To use the stored code, update your files or pass upgrade="never". To install your '
             f"version, run `{command}`."
         )
     if outcome.earlier_backup:
@@ -198,7 +203,9 @@ def _failure_advice(opening: Opening, outcome: Outcome, command: str) -> str:
             "To save a backup, and drop all stored fields that the new classes lack before any "
             f"migration runs, run `{command} --drop-values`."
         )
-    return f"If the upgrade needs options, run it yourself: `{command} ...`."
+    if _OPTION.search(outcome.reason):
+        return f"To pass an option, run the upgrade yourself: `{command} ...`."
+    return ""
 
 
 def _restore_advice(opening: Opening, backup: Backup) -> str:

@@ -14,6 +14,7 @@ from concoord._base.no_fork import no_fork
 from concoord._client.folder.console import CONSOLE, LOG, shown
 from concoord._client.folder.interpreter import python_program
 from concoord._client.folder.locks import PrivateFile, try_lock
+from concoord._concoord import without_folder_addresses
 from concoord.exception import FolderError
 
 if TYPE_CHECKING:
@@ -33,8 +34,8 @@ READY_MADE = (
 _DEFAULT_CLASS = "concoord.object.counter.Counter"
 """The first class of each folder.
 
-A cluster creates one object of its first class by itself. A built-in class takes this place, so
-that no unwanted object of a user's class appears.
+The first class is the default class. A built-in class takes this place, since the user's classes
+come and go. The replica hides the object of this class until a client uses it.
 """
 
 _STARTS_MAX = 5
@@ -130,7 +131,7 @@ class Launcher:
             output.writer.close()
             line = _read(output.reader, until=b"\n")
             if line.startswith(b"{") and line.endswith(b"\n"):
-                reason = json.loads(line)["error"]
+                reason = without_folder_addresses(json.loads(line)["error"])
                 raise FolderError(f"{self._folder.path} can't be opened: {reason}")
             if line:
                 return None

@@ -1,7 +1,8 @@
-"""Notices that an open data folder was deleted or replaced.
+"""Notices that an open data folder was moved, deleted or replaced.
 
 The file `lock` stands for the whole folder, since no replica ever deletes or renames that file.
-`crates/concoord-server/src/storage/folder_watch.rs` applies the same rule in the replica.
+`crates/concoord-server/src/storage/folder_watch.rs` applies the same rule in the replica. But the
+replica of a moved folder continues until its programs have left, so that it can save its objects.
 """
 
 from __future__ import annotations
@@ -23,17 +24,26 @@ class Marker:
         self._path = folder.path
         self._descriptor = os.open(_LOCK, os.O_RDONLY, dir_fd=folder.descriptor)
 
-    def is_gone(self) -> bool:
-        """Return whether the folder was deleted or replaced, and not merely moved."""
+    def loss(self) -> str | None:
+        """Return the text of the error if the folder is no longer at its path, and else `None`."""
         try:
             opened = os.fstat(self._descriptor)
             try:
-                return not os.path.samestat(opened, (self._path / _LOCK).stat())
+                if os.path.samestat(opened, (self._path / _LOCK).stat()):
+                    return None
             except (FileNotFoundError, NotADirectoryError):
-                return opened.st_nlink == 0 or self._path.exists()
+                if opened.st_nlink > 0 and not self._path.exists():
+                    return (
+                        f"{self._path} was moved while it was open, so its sessions have ended. "
+                        "No answered write is lost: open the folder at its new path"
+                    )
         except OSError:
             # Other errors, such as those of a failing disk, prove nothing.
-            return False
+            return None
+        return (
+            f"{self._path} was deleted or replaced while it was open, so its sessions have ended. "
+            "To use what is there now, open it again"
+        )
 
     def close(self) -> None:
         """Close the file."""

@@ -10,6 +10,7 @@ import contextlib
 import errno
 import fcntl
 import os
+import sys
 import threading
 import time
 from typing import TYPE_CHECKING, NamedTuple
@@ -46,6 +47,9 @@ _END_SECONDS_MAX = 70
 
 The replica allows itself a minute for its last checkpoint.
 """
+
+_INTERRUPTED_END_SECONDS_MAX = 1
+"""The same after Ctrl-C. The replica may be waiting for the method that the user has given up."""
 
 _ANSWER_SECONDS_MAX = 300
 """The longest wait for a replica to answer when a folder is opened, even if calls have no limit."""
@@ -111,7 +115,7 @@ def leave_unused_folders() -> None:
         with no_fork:
             if presence.sessions.keep_folder_open() or not presence.unregister():
                 continue
-        presence.leave()
+        presence.leave(sys.exception())
 
 
 def leave_all_folders() -> None:
@@ -120,7 +124,8 @@ def leave_all_folders() -> None:
         presences = list(_by_address.values())
         _by_address.clear()
     for presence in presences:
-        presence.leave()
+        # Python keeps the exception that ends the program there.
+        presence.leave(getattr(sys, "last_value", None))
 
 
 def _enter(folder: Folder, client: Client, classes: Sequence[str]) -> Opening:
@@ -242,27 +247,30 @@ class _Presence:
             del _by_address[self.folder.address]
             return True
 
-    def leave(self) -> None:
-        """Release the folder.
+    def leave(self, cause: BaseException | None) -> None:
+        """Release the folder. `cause` is the exception that makes the program leave, if any.
 
         If this was the last program, wait until the replica has exited. The folder can then safely
         be copied or deleted.
         """
         self._stop_watcher()
         os.close(self._programs)
+        is_interrupted = isinstance(cause, KeyboardInterrupt)
         # Ignore errors, because the folder may have been deleted in the meantime.
         with contextlib.suppress(OSError):
-            self._wait_for_end()
+            self._wait_for_end(_INTERRUPTED_END_SECONDS_MAX if is_interrupted else _END_SECONDS_MAX)
             if self._watcher is not None:
                 self._console.show_news()
         self._close_files()
 
     def leave_if_gone(self) -> bool:
-        """If the folder was deleted or replaced, end its sessions, release it, and return true."""
+        """If the folder is no longer at its path, end its sessions, release it, and return true."""
         with no_fork:
-            if self._marker is None or not self._marker.is_gone() or not self.unregister():
+            loss = None if self._marker is None else self._marker.loss()
+            if loss is None or not self.unregister():
                 return False
-            say(fail_clients_of_folder(self.folder.address, self.folder.path))
+            fail_clients_of_folder(self.folder.address, loss)
+            say(loss)
         self._stop_watcher()
         os.close(self._programs)
         self._close_files()
@@ -312,8 +320,8 @@ class _Presence:
     def _notice_of_end(self) -> Notice:
         return Notice(f"the replica of {self.folder.path} to save and end", is_routine=True)
 
-    def _wait_for_end(self) -> None:
-        end = time.monotonic() + _END_SECONDS_MAX
+    def _wait_for_end(self, seconds_max: float) -> None:
+        end = time.monotonic() + seconds_max
         notice = self._notice_of_end()
         with self.folder.gate() as gate, self.folder.file(REPLICA) as replica:
             # If another program is opening the folder, don't wait. That program either keeps the

@@ -6,7 +6,7 @@ such a class, the values would land in other fields. So an upgrade has these ste
 1. The old worker pickles the state together with the names of the fields (`export.py`).
 2. The new worker loads it. The pickle calls the functions `load_*`, which match the names. If the
    new class can't hold the old values, a stand-in holds them.
-3. `__concoord_migrate__` runs. It may set or delete fields, and replace stand-ins.
+3. The migrations run. They may set or delete fields, and replace stand-ins.
 4. `set_defaults` fills the new fields that still have no value. A model first tries its aliases and
    validators.
 5. `check` refuses the upgrade if the state contains a stand-in, the value of a removed field, or
@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from concoord._base import rules
 from concoord._host.code.load import load_class
-from concoord._host.migration.checks import MIGRATE, MigrationError
+from concoord._host.migration.checks import A_MIGRATION, MigrationError
 from concoord._host.runtime.determinism import draws
 from concoord._host.state import functions, pickling, sentinels
 from concoord._host.state.model_state import FIELDS_SET, slots_of
@@ -115,7 +115,7 @@ def check(state: Callable[[], Any]) -> None:
             message = (
                 f"the default of {cls.__qualname__}.{field} is random, and replicas would assign "
                 "its values differently, since a set has these objects in no fixed order: use a "
-                f"constant default, and set the field in {MIGRATE}, in a sorted order"
+                f"constant default, and set the field in {A_MIGRATION}, in a sorted order"
             )
             raise MigrationError(message)
 
@@ -129,7 +129,7 @@ def check(state: Callable[[], Any]) -> None:
         if findings.has_broken_lambda and (problem := functions.describe_missing_global(value)):
             raise MigrationError(
                 f"{problem}, which the new code lacks: keep that name, or replace the lambda in "
-                f"{MIGRATE}"
+                f"{A_MIGRATION}"
             )
         return NotImplemented
 
@@ -228,7 +228,7 @@ def load_member(cls: Any, name: str, value: Any) -> Any:
         return member
     reason = (
         f"stored objects contain {cls.__qualname__}.{name}, which the new code lacks: keep the "
-        f"member, also as an alias of another one, or replace its uses in {MIGRATE}"
+        f"member, also as an alias of another one, or replace its uses in {A_MIGRATION}"
     )
     return Record(_stand_in(cls, ENUM, reason), {"name": name, "value": value}, {})
 
@@ -257,7 +257,8 @@ def load_tuple(cls: Any, values: Values) -> Any:
             if removed
             else f"{_lacking(cls, required[0])}: give it a default"
         )
-        return Row(_stand_in(cls, NAMED_TUPLE, f"{problem}, or replace them in {MIGRATE}"), values)
+        refusal = f"{problem}, or replace them in {A_MIGRATION}"
+        return Row(_stand_in(cls, NAMED_TUPLE, refusal), values)
     values.update((name, _default(cls, name, None)) for name in added)
     return tuple.__new__(cls, [values[name] for name in fields or names])
 
@@ -278,7 +279,7 @@ def load_object(cls: Any, names: Names) -> Any:
         problem = _removed(cls, removed[0])
     else:
         return cls.__new__(cls)
-    return Record(_stand_in(cls, DATACLASS, f"{problem}, or replace them in {MIGRATE}"), {}, {})
+    return Record(_stand_in(cls, DATACLASS, f"{problem}, or replace them in {A_MIGRATION}"), {}, {})
 
 
 def load_state(instance: Any, stored: tuple[str, Names, Any]) -> None:
@@ -434,14 +435,14 @@ def _check(instance: Any, change: Change) -> None:
     cls: Any = type(instance)
     for name in change.removed:
         if _stores(instance, name):
-            message = f"{_removed(cls, name)}, or delete it from each of them in {MIGRATE}"
+            message = f"{_removed(cls, name)}, or delete it from each of them in {A_MIGRATION}"
             raise MigrationError(message)
     for name in change.added:
         if not hasattr(instance, name):
             # Objects with their own format get no defaults.
             has_default = (fields_of(cls) or {})[name] is not None
             advice = "" if has_default else "give it a default, or "
-            message = f"{_lacking(cls, name)}: {advice}set it in {MIGRATE}"
+            message = f"{_lacking(cls, name)}: {advice}set it in {A_MIGRATION}"
             raise MigrationError(message)
 
 
@@ -458,7 +459,7 @@ def _lost_sentinel(name: str) -> str:
     return (
         f"stored objects contain the sentinel {module}.{path}, which the new code lacks: if it was "
         f"renamed, add `{path} = NEW_NAME` to the module {module} for this upgrade. Or replace its "
-        f"uses in {MIGRATE}"
+        f"uses in {A_MIGRATION}"
     )
 
 

@@ -19,6 +19,9 @@ if TYPE_CHECKING:
 
     from concoord._host.waits import ObjectWaits, Timer
 
+A_MIGRATION = "a method with @concoord.migration"
+"""Where a refusal advises to change the objects."""
+
 MIGRATE = "__concoord_migrate__"
 MIGRATE_ITEM = "__concoord_migrate_item__"
 """A static method for `(attribute, key, value)`. It changes the value, or returns another one."""
@@ -115,7 +118,7 @@ def _refuse_missing(old: Any, missing: list[str]) -> None:
     if missing:
         message = (
             f"existing objects of {type(old).__name__} lack the attribute '{missing[0]}', which "
-            f"__init__ now sets: set it in a method with @concoord.migration or in {MIGRATE}, too"
+            f"__init__ now sets: set it in {A_MIGRATION}, too"
         )
         raise MigrationError(message)
 
@@ -138,7 +141,7 @@ def check_waits(
             message = (
                 f"a timer will call '{timer.method}' of the {type(instance).__name__} object "
                 f"{name!r:.200}, but the new class lacks that method: keep it, or cancel the timer "
-                f"in {MIGRATE}. The same holds for calls of call_when_lost"
+                f"in {A_MIGRATION}. The same holds for calls of call_when_lost"
             )
             raise MigrationError(message)
         was_uncallable = timer.method in lacked or timer.number in lacked
@@ -147,7 +150,7 @@ def check_waits(
             message = (
                 f"a timer will call {timer.method}({arguments}) of the {type(instance).__name__} "
                 f"object {name!r:.200}, but the new method takes other arguments: keep its "
-                f"parameters and give new ones defaults, or replace the timer in {MIGRATE}"
+                f"parameters and give new ones defaults, or replace the timer in {A_MIGRATION}"
             )
             raise MigrationError(message)
     if not can_wake and any(it.key in objects for it in waits.parked.values()):
@@ -155,5 +158,5 @@ def check_waits(
         raise MigrationError(message)
     # A migration is not a step of the log, so it can't deliver replies.
     if waits.take_woken():
-        message = f"{MIGRATE} can't wake calls: do that in a method that call_later(0, ...) calls"
+        message = "a migration can't wake calls: do that in a method that call_later(0, ...) calls"
         raise MigrationError(message)

@@ -18,6 +18,7 @@ from concoord._base import rules, tracebacks
 from concoord._concoord import FIRST_TIMER_NUMBER, Contents, sort_key
 from concoord._host.migration import by_name, rollback
 from concoord._host.migration.checks import (
+    A_MIGRATION,
     MIGRATE,
     MIGRATE_ITEM,
     MigrationError,
@@ -412,7 +413,7 @@ def _naming(item: str) -> Iterator[None]:
     try:
         yield
     except MigrationError as error:
-        raise MigrationError(f"{item}: {str(error).replace(MIGRATE, MIGRATE_ITEM)}") from None
+        raise MigrationError(f"{item}: {str(error).replace(A_MIGRATION, MIGRATE_ITEM)}") from None
     except BaseException as error:
         raise MigrationError(f"{item} can't be migrated:\n{tracebacks.user_text(error)}") from error
 

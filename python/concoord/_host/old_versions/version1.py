@@ -20,6 +20,7 @@ from concoord._base.interface import COMMAND, CREATE, INIT
 from concoord._concoord import Contents
 from concoord._host.code.classes import CANCELLED_HOOK, LOST_HOOK
 from concoord._host.migration import by_name
+from concoord._host.migration.checks import A_MIGRATION, MIGRATE, MigrationError
 from concoord._host.migration.export import Export
 from concoord._host.migration.procedure import migrate_all, open_pipe, restore_error
 from concoord._host.old_versions.shared_waits import Waits
@@ -262,7 +263,11 @@ class Version1Host:
         self._scope.clock_ms = clock_ms
         determinism.begin(upgrade_id, time_ms)
         objects = [(key, key, each, samples[key[0]]) for key, each in self._objects.items()]
-        migrate_all(self._scope, objects, self._value, can_wake=self._can_wake)
+        try:
+            migrate_all(self._scope, objects, self._value, can_wake=self._can_wake)
+        except MigrationError as error:
+            # Only the hook runs here, and no numbered migration.
+            raise MigrationError(str(error).replace(A_MIGRATION, MIGRATE)) from error.__cause__
 
     def _key(self, class_name: str, name: str) -> Key:
         is_unnamed = class_name == self._host.default_class and FIRST in self._objects

@@ -17,10 +17,12 @@ import decimal
 import enum
 import itertools
 import pathlib
+import sys
 import types
 import uuid
 from typing import TYPE_CHECKING, Any
 
+from concoord._base import rules
 from concoord._base.paths import storage_of
 from concoord._host.runtime.sorted_dict import SortedDict, pairs_at
 from concoord._values.lazy_dicts import LAZY_DICTS
@@ -318,7 +320,18 @@ def _scalar(value: Any) -> str | None:
     for base, text in _TEXTS:
         if issubclass(cls, base):
             return text(value)
-    return str(value) if cls is uuid.UUID else None
+    return str(value) if cls is uuid.UUID else _url(value)
+
+
+def _url(value: Any) -> str | None:
+    """Return the text of a URL of pydantic, which has no attributes. Else return `None`."""
+    module = sys.modules.get("pydantic_core")
+    if module is None or not rules.current.shows_urls:
+        return None
+    for base in module.Url, module.MultiHostUrl:
+        if issubclass(type(value), base):
+            return _cut(f"{_class_name(type(value))}({base.__str__(value)!r})")
+    return None
 
 
 _TEXTS: list[tuple[type, Callable[[Any], str]]] = [

@@ -75,7 +75,7 @@ def start_job(
     if on_failure is not _NOT_GIVEN and not rules.current.links_jobs:
         kwargs["on_failure"] = on_failure
     queue_class = hosted_class(JOBS, "concoord.start_job")
-    jobs = get(queue_class, queue)
+    jobs = _queue(queue_class, queue)
     if rules.current.limits_encoding:
         encoded = encode_for_job("the arguments", (args, kwargs))
     else:
@@ -98,3 +98,16 @@ def start_job(
             start = functools.partial(jobs.start_for, starters.current_key(), clean_up)
     started: str = start(task, **options, encoded=encoded)
     return started
+
+
+def _queue(queue_class: type[Any], name: str) -> Any:
+    """Return a queue. Raise `RuntimeError` if the running method can't use other objects."""
+    try:
+        return get(queue_class, name)
+    except RuntimeError:
+        if not rules.current.names_start_job:
+            raise
+        raise RuntimeError(
+            "concoord.start_job needs @concoord.atomic on the method that the client or timer "
+            "calls. A constructor can't start a job"
+        ) from None

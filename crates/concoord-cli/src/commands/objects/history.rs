@@ -120,7 +120,8 @@ fn print_page(source: &mut Source<'_>, query: &mut Query, to: &mut Printer) -> R
     if page.is_lost {
         let after = query.after.unwrap_or_default();
         note(format!(
-            "Records after position {after} are missing at each replica that has answered."
+            "Records after position {after} are missing. A restore leaves such a gap, and so does the \
+             deletion of old records."
         ));
     }
     to.print(&page.records().collect::<Vec<_>>());

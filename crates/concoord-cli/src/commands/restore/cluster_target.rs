@@ -1,8 +1,7 @@
 //! Replaces the data of a running cluster.
 //!
 //! The checks of the source and its conversion come first. The cluster then takes no writes, while the command
-//! saves a backup of the present data and uploads the source. Only the replicas check the memory quota, at the
-//! end of the upload.
+//! saves a backup of the present data and uploads the source.
 
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
@@ -91,7 +90,7 @@ pub(super) fn restore(
 
     let prepared = target.prepare(source.backup, replacement)?;
     drop(source.file);
-    target.check_quota(prepared.bytes())?;
+    target.check_quotas(&prepared)?;
     if replacement.is_dry_run {
         say(end_of_dry_run(is_unused || replacement.may_replace));
         return Ok(());
@@ -198,19 +197,29 @@ impl Target<'_> {
         Ok(prepared)
     }
 
-    /// Fails if the cluster would be above its quota at once.
-    fn check_quota(&self, bytes: u64) -> Result<(), Failure> {
+    /// Fails if the cluster would be above one of its quotas at once.
+    fn check_quotas(&self, source: &PreparedSource) -> Result<(), Failure> {
         let replica = first_ready(self.boot, START_TIMEOUT).unwrap_or_else(|| self.boot.into());
         let Some(quotas) = quota::ask(&replica, START_TIMEOUT)? else { return Ok(()) };
-        if bytes <= quotas.limits.stored {
+        let bytes = source.bytes();
+        let memory_bytes = source.memory_bytes()?;
+        let text = if bytes > quotas.limits.stored {
+            format!(
+                "the source has {}, and the cluster's quota is {}. Nothing has changed. Raise the quota \
+                 with `concoord quota --quota SIZE`",
+                Size(bytes),
+                Size(quotas.limits.stored)
+            )
+        } else if memory_bytes > quotas.limits.memory {
+            format!(
+                "the source needs more memory than the quota of {}, namely {}. Nothing has changed. \
+                 Raise the quota with `concoord quota --memory-quota SIZE`",
+                Size(quotas.limits.memory),
+                Size(memory_bytes)
+            )
+        } else {
             return Ok(());
-        }
-        let text = format!(
-            "the source has {}, and the cluster's quota is {}. Nothing has changed. Raise the quota with \
-             `concoord quota --quota SIZE`",
-            Size(bytes),
-            Size(quotas.limits.stored)
-        );
+        };
         Err(Failure::new(Exit::Refused, text))
     }
 

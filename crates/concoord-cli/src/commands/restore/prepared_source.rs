@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use concoord_core::format::durable::{Content, Snapshot};
+use concoord_core::format::upload::{PIECE_BYTES, Upload};
 use concoord_protocol::package_rule::PackageRule;
 use concoord_server::storage::{BackupFile, create_folder};
 use concoord_store::{Store, View};
@@ -70,11 +71,22 @@ impl PreparedSource {
         }
     }
 
-    pub(super) fn view(&self) -> &View {
+    fn view(&self) -> &View {
         let Content::Tables(view) = &self.snapshot().content else {
             unreachable!("a closed folder of this release has tables");
         };
         view
+    }
+
+    /// Returns what to upload. `secret` becomes the secret of the cluster's sessions.
+    pub(super) fn upload(&self, secret: [u8; 32]) -> Upload<'_> {
+        let state = self.snapshot().state.clone();
+        Upload { state, view: self.view(), secret, piece_bytes: PIECE_BYTES }
+    }
+
+    /// Returns the memory quota that the upload needs.
+    pub(super) fn memory_bytes(&self) -> Result<u64, Failure> {
+        self.upload([0; 32]).memory_bytes().map_err(no_room)
     }
 
     /// Returns the bytes of all records.

@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use concoord::{Client, Error, Options as ClientOptions, Value};
-use concoord_core::format::upload::{PIECE_BYTES, Part, RestoreStatus, Upload};
+use concoord_core::format::upload::{Part, RestoreStatus};
 use concoord_protocol::operation::Operation;
 use concoord_protocol::quota::Size;
 use concoord_server::observe::escape;
@@ -92,9 +92,7 @@ impl<'a> Uploader<'a> {
         getrandom::fill(&mut secret).map_err(Failure::failed)?;
 
         let mut progress = Progress::start(source.bytes());
-        let state = source.snapshot().state.clone();
-        let upload = Upload { state, view: source.view(), secret, piece_bytes: PIECE_BYTES };
-        let uploaded = upload.send_all_but_last(|part| {
+        let uploaded = source.upload(secret).send_all_but_last(|part| {
             self.send(&part).map_err(Interruption::Cluster)?;
             progress.add(&part);
             Ok(())

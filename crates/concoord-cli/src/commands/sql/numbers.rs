@@ -151,7 +151,9 @@ impl Number<'_> {
             (Self::Float(float), NumberType::Decimal(_)) => plain_float(float),
             (Self::Float(float), _) => format!("{float:?}"),
             (Self::Decimal(text), _) if !text.contains(['E', 'e']) => text.into(),
-            (Self::Decimal(text), _) => Decimal::parse(text).map_or_else(String::new, |it| it.plain()),
+            (Self::Decimal(text), _) => {
+                Decimal::parse(text).map_or_else(String::new, |it| it.plain())
+            }
         }
     }
 

@@ -2,11 +2,13 @@
 //!
 //! A good verdict alone is not enough. A replica that has just started is ready before it has run all
 //! calls, and finds a fault of its host only after some seconds. So each voter on which the verdict
-//! counts must also have run all entries that were committed when the verdict became good.
+//! counts must also have run all entries that were committed when the verdict became good. A voter that
+//! awaits an upgrade runs no methods, so it only has to have stored these entries.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use concoord::Status;
 use concoord_protocol::view::Role;
 
 use crate::exit::{Exit, Failure};
@@ -74,7 +76,8 @@ impl Readiness {
         let mut statuses = voters.filter_map(|(.., answer)| answer.as_ref().ok());
         let committed = statuses.clone().map(|status| status.committed).max()?;
         let needed_index = *self.needed_index.get_or_insert(committed);
-        let lagging = statuses.find(|status| status.applied < needed_index)?;
+        let reached = |it: &Status| if it.awaits_upgrade() { it.committed } else { it.applied };
+        let lagging = statuses.find(|status| reached(status) < needed_index)?;
         Some(format!("{} has not run all calls yet", lagging.replica.address))
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use concoord_server::storage::{KeptBackup, KeptCopies};
 
+use super::progress::Rewriting;
 use super::report::Report;
 use crate::backup::backup_io::BackupOutput;
 use crate::backup::transfer::not_written;
@@ -64,6 +65,6 @@ pub(super) fn save(
         migrations.delete_oldest();
     }
     backups.delete_oldest();
-    report.backup(&file);
+    report.backup(&file, Rewriting::Migration);
     Ok(())
 }

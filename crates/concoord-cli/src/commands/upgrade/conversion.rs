@@ -13,6 +13,7 @@ use concoord_protocol::view::Role;
 use concoord_server::storage::KeptCopies;
 
 use super::backups::SILENCE_MAX;
+use super::progress::Rewriting;
 use super::report::Report;
 use crate::backup::backup_io::BackupOutput;
 use crate::backup::transfer::not_written;
@@ -217,7 +218,7 @@ impl Voters {
             SILENCE_MAX,
             &mut || {},
         )?;
-        report.backup(&file);
+        report.backup(&file, Rewriting::Conversion);
         Ok(())
     }
 }

@@ -23,24 +23,57 @@ const ESTIMATE_FROM_TIME: Duration = Duration::from_mins(1);
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Why an upgrade rewrites the objects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rewriting {
+    /// The classes have changed.
+    Migration,
+    /// The hosts have another Python or other packages.
+    Conversion,
+}
+
+impl Rewriting {
+    pub(super) const fn of(is_conversion: bool) -> Self {
+        if is_conversion { Self::Conversion } else { Self::Migration }
+    }
+
+    pub(super) const fn noun(self) -> &'static str {
+        match self {
+            Self::Migration => "migration",
+            Self::Conversion => "conversion",
+        }
+    }
+
+    /// Returns the first word of a line of progress.
+    const fn verb(self) -> &'static str {
+        match self {
+            Self::Migration => "Migrated",
+            Self::Conversion => "Converted",
+        }
+    }
+}
+
 /// The migration to the code with this digest.
 pub(super) struct Progress<'a> {
     pub(super) boot: &'a str,
     pub(super) view: &'a View,
     pub(super) code: u64,
+    pub(super) rewriting: Rewriting,
 }
 
 impl Progress<'_> {
-    /// Passes the progress of the slowest member to `show`, until `upgrade` returns.
-    pub(super) fn show_during<T>(
+    /// Passes the progress of the slowest member to `show`, until `upgrade` returns. After a success, the
+    /// last line says that all records are done, unless no line was needed.
+    pub(super) fn show_during<E>(
         &self,
-        show: impl Fn(&str) + Send,
-        upgrade: impl FnOnce() -> T,
-    ) -> T {
+        show: &(impl Fn(&str) + Sync),
+        upgrade: impl FnOnce() -> Result<(), E>,
+    ) -> Result<(), E> {
         thread::scope(|scope| {
-            let (_running, ended) = mpsc::channel::<()>();
-            scope.spawn(move || {
+            let (running, ended) = mpsc::channel::<()>();
+            let watcher = scope.spawn(move || {
                 let start = Instant::now();
+                let mut shown_total = None;
                 let interval = || (start.elapsed() / 2).clamp(INTERVAL_MIN, INTERVAL_MAX);
                 while ended.recv_timeout(interval()) == Err(RecvTimeoutError::Timeout) {
                     let counts = self
@@ -49,11 +82,18 @@ impl Progress<'_> {
                     if let Some((done @ 1.., total)) =
                         counts.max_by_key(|(done, total)| total - done)
                     {
-                        show(&line(done, total, start.elapsed()));
+                        show(&line(self.rewriting, done, total, start.elapsed()));
+                        shown_total = Some(total);
                     }
                 }
+                shown_total
             });
-            upgrade()
+            upgrade()?;
+            drop(running);
+            if let Some(total) = watcher.join().expect("the watcher does not panic") {
+                show(&format!("{} all {} records.", self.rewriting.verb(), grouped(total)));
+            }
+            Ok(())
         })
     }
 
@@ -70,13 +110,13 @@ fn sum(status: &MigrationStatus, count: fn(&ClassProgress) -> u64) -> u64 {
     status.classes.values().map(count).sum()
 }
 
-fn line(done: u64, total: u64, taken: Duration) -> String {
-    let count = format!("Migrated {} of {} records.", grouped(done), grouped(total));
+fn line(rewriting: Rewriting, done: u64, total: u64, taken: Duration) -> String {
+    let count = format!("{} {} of {} records.", rewriting.verb(), grouped(done), grouped(total));
     if 100 * done < ESTIMATE_FROM_PERCENT * total && taken < ESTIMATE_FROM_TIME {
         return count;
     }
     let rest = match (taken.as_secs_f64() * (total - done) as f64 / done as f64).ceil() as u64 {
-        0 => "Now migrating the records that calls have changed meanwhile".into(),
+        0 => "Next come the records that calls have changed meanwhile".into(),
         seconds @ ..120 => format!("At this speed, the rest takes about {seconds} s"),
         seconds => format!("At this speed, the rest takes about {} minutes", seconds.div_ceil(60)),
     };
@@ -84,7 +124,8 @@ fn line(done: u64, total: u64, taken: Duration) -> String {
 }
 
 /// Names each class that was migrated, and why. The replicas don't examine what a renaming affects.
-pub(super) fn summary(status: &MigrationStatus, plan: &Plan) -> String {
+pub(super) fn summary(status: &MigrationStatus, plan: &Plan, rewriting: Rewriting) -> String {
+    let noun = rewriting.noun();
     let lines = status.classes.iter().filter(|(_, it)| it.total > 0).map(|(class, it)| {
         let reason = match &it.reason {
             Some(reason) => format!(", since {reason}"),
@@ -92,11 +133,11 @@ pub(super) fn summary(status: &MigrationStatus, plan: &Plan) -> String {
             None if plan.renamed_values.is_empty() => String::new(),
             None => ", since they may hold values of a renamed class".into(),
         };
-        format!("The records of {class} ({}) needed a migration{reason}.", grouped(it.total))
+        format!("The records of {class} ({}) needed a {noun}{reason}.", grouped(it.total))
     });
     lines
         .reduce(|all, line| all + "\n" + &line)
-        .unwrap_or_else(|| "No object needed a migration.".into())
+        .unwrap_or_else(|| format!("No object needed a {noun}."))
 }
 
 #[cfg(test)]
@@ -105,7 +146,7 @@ mod tests {
 
     #[test]
     fn time_left_follows_the_speed_so_far() {
-        let after_10_s = |done| line(done, 100_000, Duration::from_secs(10));
+        let after_10_s = |done| line(Rewriting::Migration, done, 100_000, Duration::from_secs(10));
         assert_eq!(
             after_10_s(25_000),
             "Migrated 25 000 of 100 000 records. At this speed, the rest takes about 30 s."

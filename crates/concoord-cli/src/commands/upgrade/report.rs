@@ -8,11 +8,13 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
+use concoord::without_folder_addresses;
 use concoord_protocol::code::UpgradeError;
 use concoord_server::observe::escape;
 use serde::Serialize;
 use serde_json::Value as Json;
 
+use super::progress::Rewriting;
 use crate::exit::Failure;
 use crate::output::{note, say_json_line, say_result};
 
@@ -83,7 +85,7 @@ impl Report {
             upgrade()
         });
         if let Err(Failure { message, .. }) = &result {
-            let reason = escape::lines(message);
+            let reason = escape::lines(&without_folder_addresses(message));
             send(&Event::Failure { reason, is_temporary: is_temporary(message) });
         }
         result
@@ -103,9 +105,11 @@ impl Report {
         self.tell(&text, &Event::EarlierFiles { files });
     }
 
-    pub(super) fn backup(self, file: &Path) {
+    /// Names the backup from before the `rewriting`.
+    pub(super) fn backup(self, file: &Path, rewriting: Rewriting) {
         let path = file.display().to_string();
-        self.tell(&format!("The data before the migration is in {path}."), &Event::Backup { path });
+        let text = format!("The data before the {} is in {path}.", rewriting.noun());
+        self.tell(&text, &Event::Backup { path });
     }
 
     /// Call this only for [`Report::Events`].

@@ -86,7 +86,7 @@ impl Objects {
         let known = at.state.directory.find(class, &call.object.name);
         // After a single call, an object in its initial state would be gone by now.
         let is_gone = |id: &ObjectId| log.contains_key(id) && self.is_unneeded(at.state, *id);
-        let existing = self.get(known.filter(|id| !is_gone(id)));
+        let existing = self.get(known.filter(|id| !is_gone(id) && !self.is_hidden(at.state, *id)));
         let method = match (Operation::of(&call.method), existing) {
             (Some(Operation::Create), Some(object)) => {
                 return Ok(Some(self.answer_creation(object, call)));
