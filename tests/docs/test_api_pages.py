@@ -212,11 +212,8 @@ PAGES = {
 }
 BUILT_IN = Page(
     "Built-in classes",
-    "each method of the locks, queues, maps and counters",
-    "Import a class from `concoord.proxy`, and get an object with `db.get(Lock, name)`. "
-    "[Locks](../objects/locks.md) and [containers](../objects/data.md) have the rules and "
-    "examples. Each proxy also has the methods of a [`Proxy`](connections.md#proxy). The module "
-    "`concoord.object` has the same classes for objects in the memory of one process.",
+    "the rules and methods of the locks, queues, maps and counters",
+    api_entries.built_in_rules(),
     {},
 )
 
@@ -226,10 +223,11 @@ def entries():
     """Return the entries of each page."""
     names = [item for page in PAGES.values() for item in page.names.items()]
     titles = {value: title for title, value in names if isinstance(value, type)}
-    return {
-        file: [api_entries.entry(title, value, titles) for title, value in page.names.items()]
-        for file, page in PAGES.items()
-    }
+    found = {title: api_entries.entry(title, value, titles) for title, value in names}
+    for title, entry in found.items():
+        if twin := found.get(api_entries.twin_of(title)):
+            api_entries.fold_twins(entry, twin)
+    return {file: [found[title] for title in page.names] for file, page in PAGES.items()}
 
 
 def with_members(file):
@@ -250,7 +248,8 @@ def generated_pages():
     homes = {entry.title: file for file in PAGES for entry in with_members(file)}
     texts = {it: page_text(Writer(it, homes), page, entries()[it]) for it, page in PAGES.items()}
     built_in = api_entries.built_in_classes()
-    texts["object.md"] = page_text(Writer("object.md", {}), BUILT_IN, built_in)
+    homes |= {entry.title: "object.md" for entry in built_in}
+    texts["object.md"] = page_text(Writer("object.md", homes), BUILT_IN, built_in)
     pages = PAGES | {"object.md": BUILT_IN}
     rows = "\n".join(f"| [{it.heading}]({file}) | {it.contents} |" for file, it in pages.items())
     overview = OVERVIEW.format(rows=rows, shop=SHOP, setup=f"{OPENING}\n{DATA}")
@@ -290,18 +289,15 @@ def code_of(doc):
     return "".join(example.source for example in doctest.DocTestParser().get_examples(doc))
 
 
-def test_each_entry_has_an_example():
-    """A member may share the example of its class, or that of its blocking twin."""
-    missing = []
-    for entry in (it for file in PAGES for it in entries()[file]):
-        if not code_of(entry.doc):
-            missing.append(entry.title)
-        if not entry.title.startswith(("aio.", "AsyncJob")):
-            for member in entry.members:
-                name = member.title.rpartition(".")[2]
-                if not code_of(member.doc) and not re.search(rf"\.{name}\b", code_of(entry.doc)):
-                    missing.append(member.title)
-    assert missing == []
+def test_each_function_and_class_has_an_example():
+    """A member needs an example only if that shows more than the call."""
+    assert [it.title for file in PAGES for it in entries()[file] if not code_of(it.doc)] == []
+
+
+def test_member_for_asyncio_has_an_entry_only_if_it_differs_from_its_twin():
+    (jobs,) = (it for it in entries()["aio.md"] if it.title == "aio.Jobs")
+    assert [it.title for it in jobs.members] == ["aio.Jobs.run_forever"]
+    assert {"`await start`", "`await find`", "`handle`"} <= {*re.findall(r"`.*?`", jobs.doc)}
 
 
 def test_each_exception_has_an_effect_and_a_remedy():

@@ -17,6 +17,7 @@ from pathlib import Path
 import concoord
 
 PACKAGE = Path(concoord.__file__).parent
+BUILT_IN_STUB = PACKAGE / "object/__init__.pyi"
 
 PUBLIC_MEMBERS = {"Batch": (), "Task": ("handle", "start", "start_with"), "Transaction": ()}
 """The other members of these classes are only for the package, although they have no underscore."""
@@ -44,6 +45,8 @@ class Entry:
     bases: list[str] = dataclasses.field(default_factory=list)
     attributes: dict[str, str] = dataclasses.field(default_factory=dict)
     members: list[Entry] = dataclasses.field(default_factory=list)
+    is_shared: bool = False
+    """Whether a member of a class for asyncio is inherited from a base of its blocking twin."""
 
 
 def entry(title: str, value: object, titles: dict[type, str]) -> Entry:
@@ -80,8 +83,8 @@ def class_entry(title: str, cls: type, titles: dict[type, str]) -> Entry:
     for name, node in methods.items():
         if name in public and not name.startswith("_"):
             found.members.append(member(title, node, getattr(cls, name)))
-            if title.startswith("aio.") and name not in vars(cls):
-                refer_to_twin(found.members[-1], node)
+            if twin_of(title) and name not in vars(cls):
+                mark_as_shared(found.members[-1], node)
     return found
 
 
@@ -93,25 +96,63 @@ def member(owner: str, node: Function, value: object) -> Entry:
     return found
 
 
-def refer_to_twin(found: Entry, node: Function) -> None:
-    """Shorten a method that a class for asyncio shares with its blocking twin."""
-    if found.signature:
-        summary = found.doc.partition("\n\n")[0]
-        found.doc = f"{summary} See `{found.title.removeprefix('aio.')}`."
-        if ast.unparse(node.returns) in AWAITED_IN_ASYNCIO:
-            found.signature = f"await {found.signature}"
+def mark_as_shared(found: Entry, node: Function) -> None:
+    found.is_shared = True
+    if found.signature and ast.unparse(node.returns) in AWAITED_IN_ASYNCIO:
+        found.signature = f"await {found.signature}"
+
+
+def twin_of(title: str) -> str | None:
+    """Return the title that the blocking twin of a name for asyncio would have."""
+    twin = title.removeprefix("aio.").removeprefix("Async")
+    return None if twin == title else twin
+
+
+def fold_twins(found: Entry, twin: Entry) -> None:
+    """List the members of a class for asyncio in one line, unless they differ from their twins.
+
+    A docstring with a second paragraph says how its member differs, so that member keeps its entry.
+    """
+    twins = {name_of(it) for it in twin.members} | {*twin.attributes}
+    folded = [
+        it
+        for it in found.members
+        if name_of(it) in twins and (it.is_shared or "\n\n" not in it.doc)
+    ]
+    names = [name for name in found.attributes if name in twins]
+    names += [f"await {name_of(it)}" if is_awaited(it) else name_of(it) for it in folded]
+    found.attributes = {name: it for name, it in found.attributes.items() if name not in twins}
+    found.members = [it for it in found.members if it not in folded]
+    if names:
+        found.doc += f"\n\n**As in** `{twin.title}`: {', '.join(f'`{it}`' for it in names)}."
+
+
+def name_of(member: Entry) -> str:
+    return member.title.rpartition(".")[2]
+
+
+def is_awaited(member: Entry) -> bool:
+    return member.signature.startswith("await ")
+
+
+def built_in_rules() -> str:
+    """Return the rules that all built-in classes share."""
+    return ast.get_docstring(tree(BUILT_IN_STUB))
 
 
 def built_in_classes() -> list[Entry]:
-    """Describe the built-in classes, with the methods that they inherit."""
-    stub = tree(PACKAGE / "object/__init__.pyi")
+    """Describe the built-in classes, with the methods that they inherit from private classes."""
+    stub = tree(BUILT_IN_STUB)
     classes = {it.name: it for it in stub.body if isinstance(it, ast.ClassDef)}
+
+    def parents(cls: ast.ClassDef) -> list[ast.ClassDef]:
+        names = (ast.unparse(base).partition("[")[0] for base in cls.bases)
+        return [classes[name] for name in names if name in classes]
 
     def all_methods(cls: ast.ClassDef) -> dict[str, Function]:
         found = {}
-        for base in cls.bases:
-            if parent := classes.get(ast.unparse(base).partition("[")[0]):
-                found |= all_methods(parent)
+        for parent in parents(cls):
+            found |= all_methods(parent)
         own = [it for it in cls.body if isinstance(it, Function)]
         return found | {it.name: it for it in own if it.name == "__init__" or ast.get_docstring(it)}
 
@@ -120,8 +161,10 @@ def built_in_classes() -> list[Entry]:
         methods = all_methods(cls)
         constructor = stub_parameters(methods["__init__"]) if "__init__" in methods else ""
         found = Entry(name, ast.get_docstring(cls), f"{name}({constructor})")
+        found.bases = [it.name for it in parents(cls) if not it.name.startswith("_")]
         for method in methods.values():
-            if method.name in OPERATORS or not method.name.startswith("_"):
+            is_public = method.name in OPERATORS or not method.name.startswith("_")
+            if is_public and (method in cls.body or not found.bases):
                 is_property = "property" in map(ast.unparse, method.decorator_list)
                 call = "" if is_property else f"({stub_parameters(method)})"
                 found.attributes[method.name + call] = ast.get_docstring(method)

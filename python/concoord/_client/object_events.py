@@ -37,15 +37,18 @@ def events(
     >>> reader.next().value
     {'deposited': 50}
 
-    The reader gets each event once and in order, even if replicas fail or the session ends. A
-    built-in object such as a `Map` publishes its changes as events.
+    The reader gets each event once and in order, even if replicas fail or the session ends. It
+    holds nothing in the cluster, and you can go on reading after an error of the connection. A
+    token needs the right `--read` for the object. A built-in object such as a `Map` publishes its
+    changes as events.
 
     Args:
         proxy: The proxy of the object. For a proxy of `concoord.aio`, await the result.
         after: The position after which the reader starts. By default, the reader gets the events of
             all calls that begin after this function has returned.
         key: For a `Map`: read only the changes of this key.
-        prefix: For a `Map`: read only the changes of the keys that start with this text.
+        prefix: For a `Map`: read only the changes of the keys that start with this text. A
+            `key` or a `prefix` may take 1 KiB.
 
     Returns:
         An `Events`, or for asyncio an `AsyncEvents`.

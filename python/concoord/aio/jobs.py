@@ -66,7 +66,7 @@ class Handle(BaseHandle[_Reply[bool]], Generic[R]):
 
 
 class Task(tasks.BaseTask, Generic[P, R]):
-    """A `Task` for asyncio. Await `start`.
+    """A `Task` for asyncio. Await `start`, and the function that `start_with` returns.
 
     >>> async def main():
     ...     with concoord.aio.open("./data", shop) as db:
@@ -142,6 +142,9 @@ class Jobs(
     ...             return await handle.result(timeout=60)
     >>> asyncio.run(main())
     7
+
+    Like a queue for threads, this queue runs `async def` tasks in its event loop, and other tasks
+    in threads. In a web server, put `async with jobs.worker():` into the lifespan.
     """
 
     _class = JOBS

@@ -47,6 +47,8 @@ class Schedule(BaseSchedule[_Reply], Proxy):
     ...     return (await report.next_due()).hour
     >>> asyncio.run(main())
     3
+
+    Loop over `rules` with `async for`.
     """
 
     __slots__ = ("_calls",)

@@ -52,16 +52,16 @@ class Handle(BaseHandle[bool], Generic[R]):
 
     `id` is the id of the job, and `queue` is the name of its queue. Each method raises
     `NoSuchJobError` if the job does not exist.
+
+    Over HTTP and with `concoord call`, call the same methods on the queue, with the job's id as the
+    first argument.
     """
 
     def result(self, timeout: Duration | None = None) -> R:
         """Wait until the job has ended, and return the result of its task.
 
-        >>> with jobs.worker():
-        ...     invoice.start("bob").result(timeout=60)
-        'invoice for bob'
-
-        In a task, use `Job.result_of` instead, which frees the worker during the wait.
+        In a task, use `Job.result_of` instead, which frees the worker during the wait. The queue
+        gets slower if many calls wait at the same time.
 
         Args:
             timeout: The longest wait, as a `Duration`. By default, there is no limit.
@@ -75,9 +75,6 @@ class Handle(BaseHandle[bool], Generic[R]):
 
     def status(self) -> State:
         """Return the state of the job.
-
-        >>> invoice.start("bob", delay="1h").status()
-        'sleeping'
 
         - `"ready"`: the job waits for a worker, or for a limit such as `concurrency`.
         - `"running"`: a worker runs the job.
@@ -120,12 +117,13 @@ class Task(tasks.BaseTask, Generic[P, R]):
     def start(self: Any, *args: Any, **kwargs: Any) -> Any:  # type: ignore[misc]
         """Start a job that runs the task with these arguments.
 
-        >>> handle = invoice.start("bob", id="invoice-17", delay="10m")
-        >>> handle.status()
-        'sleeping'
-
         Four keywords are options of the job. If your function has a parameter with one of these
         names, use `Task.start_with`.
+
+        Jobs with the same `key` take turns, but one job does not wait for the end of another: while
+        a job sleeps, waits, or pauses after a failure, the next job with that key may run. A job
+        takes a free turn of its key as soon as the job is ready, so `priority` orders only the jobs
+        that still wait for a turn.
 
         Args:
             *args: The positional arguments of the function, after its first parameter.
@@ -133,7 +131,8 @@ class Task(tasks.BaseTask, Generic[P, R]):
             id: The id of the job. If the queue has a job with this id, in any state, no other job
                 is started, and the handle refers to the existing job. The default is a random id.
             delay: The `Duration` after which the job begins.
-            priority: Ready jobs with a greater priority run first. The default is 0.
+            priority: Ready jobs with a greater priority run first. The default is 0, and the range
+                is from -1,000,000 to 1,000,000.
             key: At most `per_key` jobs of the task with this key run at once.
 
         Returns:
@@ -163,12 +162,7 @@ class Task(tasks.BaseTask, Generic[P, R]):
         return functools.partial(self._start_with, options)
 
     def handle(self, id: str) -> Handle[R]:
-        """Return the `Handle` of the job of this task that has this id. This method makes no call.
-
-        >>> _ = invoice.start("bob", id="invoice-17")
-        >>> invoice.handle("invoice-17").status()
-        'ready'
-        """
+        """Return the `Handle` of the job of this task that has this id. This makes no call."""
         return Handle(self._jobs, id)
 
 
@@ -194,12 +188,28 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
     ...     greet.start("bob").result(timeout=60)
     'hello, bob'
 
-    A task is a function, and a job is one stored request to run a task. A worker is a process that
-    takes jobs from the queue and runs them. If a worker dies, another worker continues its jobs
-    after their last stored step.
+    Folders and `concoord dev` have the class `Jobs`. Add the class to another cluster with
+    `concoord upgrade Jobs`. The first call of the proxy connects, so a module can create the proxy
+    while it is imported.
 
-    Each folder hosts the class `Jobs`. Add the class to a cluster with `concoord upgrade Jobs`.
-    The first call of the proxy connects, so a module can create the proxy while it is imported.
+    Each job is a separate object of the class `StoredJob`, with the name `QUEUE/ID`, in which a `/`
+    or `%` of the queue's name is escaped as in a URL. Removing that object deletes the job, in any
+    state. A queue can be removed only when it has no jobs, and can have jobs of 1,000 tasks.
+
+    For the queue `billing`, the token of a worker needs the right `--call Jobs/billing`.
+    `--call Jobs/billing.start` allows only starting jobs, and the methods `outcome` and `wait`
+    allow getting their results. `--read Jobs/billing` shows the jobs, with their arguments and
+    results.
+
+    Above a quota, the queue starts no new job. A step that writes to the cluster may then use up
+    its tries with `QuotaError`, so pause the queue until the cluster has room again.
+
+    For OpenTelemetry, install ConCoord with the extra `otel`, set a tracer provider, and import
+    OpenTelemetry before you create any proxy. Each run of a task and each step is then a span in
+    the trace of the program that called `Task.start`. Calls of proxies are client spans, except in
+    a batch or a transaction, and except for locks in threads.
+    `OTEL_PYTHON_DISABLED_INSTRUMENTATIONS=concoord` turns the spans off, and
+    `OTEL_SEMCONV_STABILITY_OPT_IN=rpc` or `rpc/dup` selects the stable attributes.
     """
 
     _class = JOBS
@@ -208,11 +218,7 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         return Client.lazy(bootstrap, timeout, type(self), name)
 
     def connect_to(self, bootstrap: str) -> None:
-        """Use the cluster at these addresses from now on, for example in a test. The tasks stay.
-
-        >>> jobs.connect_to("127.0.0.1:14000")
-        >>> jobs.close()
-        """
+        """Use the cluster at these addresses from now on, for example in a test. The tasks stay."""
         self._own_session(self._new_client(bootstrap, self._client.timeout, self._client.name))
 
     @overload
@@ -226,10 +232,17 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
     def task(self, function: Any = None, /, **options: Unpack[TaskOptions]) -> Any:
         """Turn a function into a task of this queue. Use this method as a decorator.
 
-        >>> @jobs.task(max_attempts=5, backoff="10s", time_limit="5m")
-        ... def remind(job, customer):
-        ...     job.sleep("grace period", days=3)
-        ...     job.step("send", print, "please pay,", customer)
+        The options of the worker's version of the task apply, except that `Task.start` gives the
+        job the `per_key` of the starting program. The limits `concurrency` and `per_key` don't
+        count a job that sleeps, waits, or pauses after a failure.
+
+        When the `time_limit` has passed, the job is taken away from its worker, and an `async def`
+        task is cancelled. But a thread runs to the end of its step, perhaps while the next attempt
+        repeats that step. So give the calls in your steps time-outs that are shorter than the
+        `time_limit`.
+
+        To rename the task `fee` to `monthly_fee`, give the workers both names with
+        `jobs.task(name="fee")(monthly_fee.function)`, until no job has the old name.
 
         Args:
             function: The function. Its first parameter gets a `Job`, or an `AsyncJob` if the
@@ -248,7 +261,7 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
             concurrency: How many jobs of the task may run at once, on all workers together. By
                 default, there is no limit.
             per_key: How many jobs of the task with the same `key` may run at once. The default is
-                1.
+                1, and the maximum is 1,000.
 
         Returns:
             A `Task`. With only options, a decorator that returns a `Task`.
@@ -272,6 +285,9 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         >>> jobs.start("invoice", ["bob"], id="invoice-17").status()
         'ready'
 
+        Over HTTP and with `concoord call`, the task gets the JSON values in `args` as they are.
+        They are not converted to the types of its parameters.
+
         Args:
             task: The name of the task.
             args: The positional arguments of the task, as a list or a tuple.
@@ -291,21 +307,11 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         return Handle(self, arguments["id"])
 
     def handle(self, id: str) -> Handle[Any]:
-        """Return the `Handle` of the job with this id. This method makes no call.
-
-        >>> _ = invoice.start("bob", id="invoice-17")
-        >>> jobs.handle("invoice-17").status()
-        'ready'
-        """
+        """Return the `Handle` of the job with this id. This method makes no call."""
         return Handle(self, id)
 
     def pause(self) -> bool:
         """Give no further job to workers until `Jobs.resume`. Running jobs continue.
-
-        >>> jobs.pause(), jobs.pause()
-        (True, False)
-        >>> jobs.resume()
-        True
 
         Returns:
             False if the queue was paused already, and otherwise True.
@@ -315,9 +321,6 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
     def resume(self) -> bool:
         """End the pause of the queue.
 
-        >>> jobs.resume()
-        False
-
         Returns:
             False if the queue was not paused, and otherwise True.
         """
@@ -325,9 +328,6 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
 
     def workers(self) -> list[dict[str, Any]]:
         """Return the workers of the queue.
-
-        >>> db.jobs("mail").workers()
-        []
 
         Returns:
             A list with a dict for each worker. The dict has the worker's `name`, the time `since`
@@ -338,23 +338,28 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
     def run_forever(self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS) -> None:
         """Make this process a worker, which runs jobs until SIGTERM or Ctrl-C.
 
-        >>> import os, signal
-        >>> @jobs.task
-        ... def greet(job, customer):
-        ...     print("hello,", customer)
-        ...     os.kill(os.getpid(), signal.SIGTERM)  # only to end this example
-        >>> _ = greet.start("bob")
-        >>> jobs.run_forever(concurrency=20)
-        hello, bob
+        The command `concoord worker billing:jobs` does the same for the queue `jobs` of a module.
 
-        After the signal, the worker begins no further step, and hands its jobs back to the queue.
-        Outside of the main thread, the worker runs until the proxy is closed. Failures and the loss
-        of contact with the cluster go to the logger `concoord.jobs`.
+        After the signal, the worker begins no further step, and hands its jobs back to the queue,
+        which costs them no attempt. A job that the worker can't hand back within five seconds uses
+        up an attempt. Outside of the main thread, the worker runs until the proxy is closed.
+
+        If a worker dies, each of its jobs uses up an attempt, and is ready again when the worker's
+        session ends. A job may itself kill its workers, so the queue then keeps the suspected jobs
+        apart: after two deaths in a row, or before a job's last attempt.
+
+        Failures and the loss of contact with the cluster go to the logger `concoord.jobs`. The
+        worker logs the class and the frames of an exception, but not its text, which may contain an
+        argument. `concoord jobs show` has the text, and so has that logger at the level DEBUG.
+
+        With Django, the worker calls `close_old_connections()` before and after each run of a task.
+        An `async def` task has its own thread and its own connections for queries.
 
         Args:
-            concurrency: How many jobs this worker runs at once.
+            concurrency: How many jobs this worker runs at once, at most 1,000.
             grace: The `Duration` that running steps get to finish after the signal. A second signal
-                ends that time at once.
+                ends that time at once. A step that takes longer is repeated by another worker. Its
+                thread gets `JobInterrupted`, and on Linux its subprocesses get SIGTERM.
         """
         run_until_signal(self, concurrency, grace)
 
@@ -362,10 +367,6 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
         self, concurrency: int = CONCURRENCY, grace: Duration = GRACE_SECONDS
     ) -> AbstractContextManager[None]:
         """Run jobs in the background during a `with` block.
-
-        >>> with jobs.worker(concurrency=2):
-        ...     invoice.start("bob").result(timeout=60)
-        'invoice for bob'
 
         The end of the block stops the worker, which hands its jobs back to the queue. The
         parameters are those of `Jobs.run_forever`.

@@ -32,7 +32,15 @@ class RateLimiter(Proxy):
     `with` waits for one unit of the default key. Each key, such as the name of a customer, has its
     own limit.
 
-    Each folder hosts the class `RateLimiter`. Add the class to a cluster with
+    In any `t` seconds, a key is granted at most `burst + t * rate / per` units, plus the units that
+    `refund` or `reset` has freed. That also holds through failovers and changes of the clock. The
+    algorithm is the generic cell rate algorithm (GCRA). To get close to the full rate, choose a
+    `burst` of at least `max(2, 0.02 * rate / per)`.
+
+    The cluster does not store the limit: each proxy sends its own limit with each call. So to
+    change a limit, change it in all programs. The units that a key has used still count afterwards.
+
+    Folders and `concoord dev` have the class `RateLimiter`. Add the class to another cluster with
     `concoord upgrade RateLimiter`.
     """
 
@@ -91,8 +99,14 @@ class RateLimiter(Proxy):
         ...     print(f"try again in {error.retry_after / 3600:.0f} h")
         try again in 1 h
 
+        A caller that stops waiting uses no units. If the process was paused, so that a grant is
+        older than both 0.2 seconds and `cost * per / rate` seconds, the call waits once for another
+        grant. The discarded units count as used.
+
         Args:
-            key: Whose limit to use. The callers of one key are served in order.
+            key: Whose limit to use: an int, or a str of up to 1,000 characters. The callers of one
+                key are served in order. A key takes memory until a minute after its whole burst is
+                available again.
             cost: The number of units.
             timeout: The longest wait, as a `Duration`. By default, there is no limit.
 
@@ -125,25 +139,12 @@ class RateLimiter(Proxy):
         self._call("refund", key, cost=cost, **self._limit)
 
     def remaining(self, key: str | int = "") -> int:
-        """Return how many units a key can get without waiting. The number is 0 while callers wait.
-
-        >>> from concoord.proxy import RateLimiter
-        >>> db.get(RateLimiter, "words", rate=1, per="1h", burst=100).remaining("bob")
-        100
-        """
+        """Return how many units a key can get without waiting, which is 0 while callers wait."""
         units: int = self._call("remaining", key, **self._limit)
         return units
 
     def reset(self, key: str | int = "") -> None:
-        """Forget the units that a key has used, so that its whole `burst` is available.
-
-        >>> from concoord.proxy import RateLimiter
-        >>> logins = db.get(RateLimiter, "logins", rate=1, per="1h")
-        >>> granted = logins.acquire("ada")
-        >>> logins.reset("ada")
-        >>> logins.remaining("ada")
-        1
-        """
+        """Forget the units that a key has used, so that its whole `burst` is available."""
         self._call("reset", key)
 
     def _guarded_copy(self, holder: Client, token: int) -> Self:

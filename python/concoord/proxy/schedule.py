@@ -48,7 +48,17 @@ class Schedule(BaseSchedule[None], Proxy):
     `Run`. If that client dies before it completes the run, another client gets the same due time.
     The next due time is not assigned until the current one is completed.
 
-    Each folder hosts the class `Schedule`. Add the class to a cluster with
+    Each due time is completed once, but its work may start more than once. A process that was
+    paused may even continue an old attempt, so fence your writes with the run's `token`. Due times
+    follow the clocks of the replicas. After these clocks have jumped, a run may begin ten seconds
+    late.
+
+    If daylight saving time skips a fixed time such as `30 2 * * *`, the work is due when the clocks
+    change, and a repeated time is due once. With a minute or an hour that begins with `*`, a
+    skipped time is not due, and a repeated time is due twice. The rule stores the clock changes of
+    the next 50 years, so set it again if a law changes the time zone.
+
+    Folders and `concoord dev` have the class `Schedule`. Add the class to another cluster with
     `concoord upgrade Schedule`.
     """
 
@@ -81,11 +91,13 @@ class Schedule(BaseSchedule[None], Proxy):
             every: An interval, as a `Duration`. The due times are its multiples since 1970, so
                 `every="1h"` is due at each full hour of UTC.
             cron: An expression such as `"30 3 * * MON-FRI"` or `"@daily"`. With six fields, the
-                first field is the second. This option needs the package `cronsim`.
+                first field is the second. This option needs the package `cronsim`, and six fields
+                need its version 2.7. `@reboot` and `CRON_TZ=` are not supported.
             timezone: The time zone of `cron` and of a run's `due`, such as `"Europe/Berlin"`.
             catch_up: Which of several missed due times get a run: with True all, with False only
                 the oldest, and with `"latest"` only the newest.
-            replace: Whether this rule replaces a different rule that the schedule has already.
+            replace: Whether this rule replaces a different rule that the schedule has already. Pass
+                False if a restart of your program must not undo a `Schedule.set_rule`.
         """
         rule = StoredRule.from_arguments(every, cron, timezone, catch_up=catch_up)
         super().__init__(bootstrap, timeout, name, session)
@@ -93,22 +105,12 @@ class Schedule(BaseSchedule[None], Proxy):
         finish(self._calls.set_first_rule())
 
     def rule(self) -> Rule | None:
-        """Return the `Rule` that the schedule has in the cluster, or `None` if it has no rule.
-
-        >>> from concoord.proxy import Schedule
-        >>> db.get(Schedule, "report", cron="0 3 * * *").rule().cron
-        '0 3 * * *'
-        """
+        """Return the `Rule` that the schedule has in the cluster, or `None` if it has no rule."""
         return finish(self._calls.rule())
 
     @classmethod
     def rules(cls, session: Session, prefix: str = "", after: str | None = None) -> Iterator[Rule]:
         """Yield the `Rule` of each schedule, in the order of the schedules' names.
-
-        >>> from concoord.proxy import Schedule
-        >>> _ = db.get(Schedule, "report/ada", every="1h")
-        >>> [rule.name for rule in Schedule.rules(db, prefix="report/")]
-        ['report/ada']
 
         Args:
             session: The `Session` of the folder or the cluster.
@@ -121,10 +123,6 @@ class Schedule(BaseSchedule[None], Proxy):
 
     def delete(self) -> bool:
         """Remove the schedule. Each `Schedule.run_forever` of this schedule ends.
-
-        >>> from concoord.proxy import Schedule
-        >>> db.get(Schedule, "report", every="1h").delete()
-        True
 
         Returns:
             Whether the schedule existed.
@@ -165,17 +163,11 @@ class Schedule(BaseSchedule[None], Proxy):
     ) -> None:
         """Call a function for each due time that this thread gets, until the proxy is closed.
 
-        >>> from concoord.proxy import Schedule
-        >>> report = db.get(Schedule, "report", every="1s")
-        >>> def send_report(run):
-        ...     print("sending the report, attempt", run.attempt)
-        ...     run.complete()  # this line and the next one only end the example
-        ...     report.close()
-        >>> report.run_forever(send_report)
-        sending the report, attempt 1
-
-        Failures, refusals by a quota or for an invalid token, and the loss of contact with the
-        cluster go to the logger `concoord.schedule`.
+        While the cluster is unreachable or above a quota, or the token is invalid, the method tries
+        again each second, and reads the token's file again. Such trouble and the failures of `job`
+        go to the logger `concoord.schedule`. The method logs the class and the frames of an
+        exception, but not its text, which may contain an argument. That logger has the text at the
+        level DEBUG.
 
         Args:
             job: A function that takes the `Run`.
@@ -184,7 +176,8 @@ class Schedule(BaseSchedule[None], Proxy):
                 one more attempt follows.
             retry_delay: The `Duration` after which a due time is assigned again if `job` has raised
                 an exception. After a death or the time limit, the due time is assigned at once.
-            time_limit: The `Duration` after which an attempt counts as failed.
+            time_limit: The `Duration` after which an attempt counts as failed, although its thread
+                continues. Without a limit, a function that hangs blocks the schedule.
 
         Raises:
             ObjectRemovedError: The schedule was removed.
@@ -197,10 +190,6 @@ class Schedule(BaseSchedule[None], Proxy):
 
     def next_due(self) -> datetime.datetime | None:
         """Return the earliest due time that is not completed.
-
-        >>> from concoord.proxy import Schedule
-        >>> db.get(Schedule, "report", cron="30 3 * * *").next_due().minute
-        30
 
         Returns:
             A `datetime`, or `None` if the schedule is paused or has no rule.

@@ -1,8 +1,33 @@
-"""The built-in objects. Replicas, clients and type checkers read their methods here.
+"""The built-in objects, which every folder and every cluster has.
 
-For type checkers, proxies inherit from these classes: a `concoord.proxy.Counter` is used like a
-`concoord.object.Counter`.
+Import a class from `concoord.proxy`, and get an object with `db.get(Lock, name)`. Each proxy also
+has the methods of a `Proxy`. For unit tests, the module `concoord.object` has the same classes for
+objects in the memory of one process, whose calls can't wait.
+
+A class with a namesake in Python's `threading` or `queue` behaves like that namesake, except as its
+entry describes. A *caller* is one thread or asyncio task of a program. Waiting callers are served
+in the order of their arrival, and one session may have 100,000 waiting calls. When a session ends,
+the cluster releases everything that the session holds.
+
+Each successful acquisition gets a fencing token, which a Python program finds in `Holder.token`.
+The token is greater than all earlier fencing tokens of the cluster, even after a restore or
+`concoord force-solo`. Tokens stay below 2⁵³, so store them in a 64-bit column.
+
+Each replica keeps all built-in objects in memory. An object in its initial state, such as an empty
+map, does not count as existing, so you need not remove it. But an object that you have created with
+arguments, such as a queue with a `maxsize`, stays.
+
+The method `__concoordinit__` resets an object, and takes it away from its holders. The method takes
+the arguments of the constructor, so pass the size of a semaphore or a barrier again. Calls that
+wait at a queue go on waiting. At a `Condition` or a `Barrier`, they raise an exception, and
+elsewhere they return False.
+
+A whole container may be larger than the limit of one value. A Python proxy then reads `keys()`,
+`values()`, `items()` and `members()` in several requests, so the result may lack items that were
+added or removed during the read.
 """
+# Replicas, clients and type checkers read the methods here. For type checkers, proxies inherit from
+# these classes: a `concoord.proxy.Counter` is used like a `concoord.object.Counter`.
 # ruff: noqa: PYI029 - replicas read `__str__` and `__repr__` here
 
 from collections.abc import Callable, Iterator
@@ -64,7 +89,10 @@ class _Held(_Described):
         """Release."""
 
 class Counter:
-    """A counter: an int of any size. It starts at 0."""
+    """A counter: an int of any size. It starts at 0.
+
+    Each event is the new value. Like Python's `str`, `text()` fails above about 4,300 digits.
+    """
 
     def __init__(self, value: int = 0) -> None: ...
     @_adds_if_new
@@ -128,7 +156,10 @@ class AtomicLong(Counter):
     """A `Counter` under another name."""
 
 class AtomicReference(Generic[_T]):
-    """A value of any type. It starts as None."""
+    """A value of any type. It starts as None.
+
+    Each event is the new value.
+    """
 
     def __init__(self, value: object = None) -> None: ...
     @_adds
@@ -151,7 +182,8 @@ class AtomicReference(Generic[_T]):
     def compare_and_set(self, expected: _T, new: _T) -> bool:
         """Set the value to `new` if it equals `expected`. Return whether it did.
 
-        The types must match, too: 1 equals neither 1.0 nor True.
+        The types must match, too: 1 equals neither 1.0 nor True. So must the order of the items in
+        a dict.
         """
 
 class _Queue(Generic[_T]):
@@ -190,7 +222,15 @@ class _Queue(Generic[_T]):
         """Return the number of items."""
 
 class Queue(_Queue[_T]):
-    """A queue: first in, first out."""
+    """A queue: first in, first out.
+
+    An item is gone once `get` has handed it out, so the item is lost if your program ends just as
+    `get` returns. If no item may be lost, use a `LockingQueue` or a job. If a `get` is interrupted
+    or times out after the cluster has taken an item for it, that item returns to the front of the
+    queue. Several items that return in this way may change their order.
+
+    The events are `("put", size)` and `("get", size)`, with the new size.
+    """
 
     def __init__(self, maxsize: int = 0) -> None: ...
     @_adds_if_new
@@ -211,10 +251,18 @@ class Queue(_Queue[_T]):
         """Add an item. Raise queue.Full if there is no space."""
 
 class PriorityQueue(Queue[_T]):
-    """A queue that returns the smallest item first, and equal items in the order of `put`."""
+    """A queue that returns the smallest item first, and equal items in the order of `put`.
+
+    The queue refuses an item that it can't compare. NaN counts as the greatest number, sets have no
+    order, and a `Decimal` can be compared only with another `Decimal`.
+    """
 
 class DelayQueue(_Queue[_T]):
-    """A queue whose items become available after a delay."""
+    """A queue whose items become available after a delay.
+
+    A delay may be up to 10⁹ seconds. The queue has no `maxsize`, and its size includes the items
+    that are held back. In all other respects, it behaves like a `Queue`.
+    """
 
     @_call
     def __concoordinit__(self) -> None:
@@ -229,7 +277,15 @@ class DelayQueue(_Queue[_T]):
         """Add an item that becomes available after `delay` seconds."""
 
 class LockingQueue(Generic[_T]):
-    """A queue whose items are leased until they are consumed."""
+    """A queue whose items are leased until they are consumed.
+
+    No item is lost when a program dies. `get` only reserves an item for you, and returns it with a
+    token. The item stays in the queue until you call `consume` with that token, and returns to its
+    place if the lease ends before.
+
+    The events are `("put", 0)` for a new item, `("put", former_token)` for an item that returns,
+    `("get", token)` and `("consume", token)`.
+    """
 
     @_call
     def __concoordinit__(self) -> None:
@@ -284,7 +340,20 @@ class LockingQueue(Generic[_T]):
         """Return the number of items, including leased ones."""
 
 class Map(Generic[_K, _V]):
-    """A dict. 1, 1.0 and True are the same key."""
+    """A dict that keeps its keys in the order of their insertion.
+
+    Keys compare as in a `dict`, so 1, 1.0 and True are the same key. Unlike in a `dict`, NaN equals
+    itself, and the two moments of a repeated hour are two keys.
+
+    Keys of your own class, such as a frozen dataclass, compare by the name of the class and by the
+    fields. After you add a field with a fixed default, a lookup still finds an old key of up to 4
+    KiB, if the new field is among the last four fields that have their defaults in that key. After
+    any other change of the class, a lookup misses the old keys, and raises `TypeError` or warns. To
+    convert the keys, stop all other writers. Then read `items()`, call `clear()`, and store the
+    items again with new keys.
+
+    The events are `("put", key, value)` and `("remove", key)`.
+    """
 
     # Replicas read the first of several overloads. Type checkers choose it only if the type of the
     # values is `Any`, so that the result is then `Any` and not `Any | None`.
@@ -307,7 +376,8 @@ class Map(Generic[_K, _V]):
         """Set the value of a key. Return the previous value, or None.
 
         The cluster removes the key after `ttl` seconds, if that is given. It removes an ephemeral
-        key when the caller's session ends. The next `put` replaces both settings.
+        key when the caller's session ends. The next `put` replaces both settings, whereas `replace`
+        and `compare_and_set` keep them.
         """
     @overload
     def put(
@@ -338,7 +408,8 @@ class Map(Generic[_K, _V]):
     def compare_and_set(self, key: _K, expected: _V, new: _V) -> bool:
         """Set the value of a key to `new` if it equals `expected`. Return whether it did.
 
-        The types must match, too: 1 equals neither 1.0 nor True.
+        The types must match, too: 1 equals neither 1.0 nor True. So must the order of the items in
+        a dict.
         """
     @overload
     @_call
@@ -413,7 +484,11 @@ class Map(Generic[_K, _V]):
         """Return the items, as the str of a dict."""
 
 class Log(Generic[_T]):
-    """A list of entries, numbered from 0."""
+    """A list of entries, numbered from 0.
+
+    A number is never used again, even after you have removed entries. The events are
+    `("append", number, entry)` and `("trim", first)`.
+    """
 
     @_call
     def __concoordinit__(self) -> None:
@@ -447,7 +522,11 @@ class Log(Generic[_T]):
         """Return the entries, as the str of a list."""
 
 class Membership(Generic[_T]):
-    """A list of members. A member stays until it is removed, or until its session ends."""
+    """A list of members. A member stays until it is removed, or until its session ends.
+
+    If a member was added or has joined several times, the latest call decides how long it stays.
+    The events are `("join", member)` and `("leave", member)`.
+    """
 
     @_call
     def __concoordinit__(self) -> None:
@@ -519,7 +598,10 @@ class _ReentrantLock(_Lock):
         """
 
 class Lock(_Lock):
-    """A lock. The cluster releases it when the session of its holder ends."""
+    """A lock. The cluster releases it when the session of its holder ends.
+
+    Any thread of the program that holds the lock may release it. Another program may not.
+    """
 
     @_acquires("release")
     @_call
@@ -538,7 +620,10 @@ class Lock(_Lock):
         """
 
 class RLock(_ReentrantLock):
-    """A reentrant lock. The cluster releases it when the session of its holder ends."""
+    """A reentrant lock. The cluster releases it when the session of its holder ends.
+
+    A holder that acquires the lock again keeps its fencing token.
+    """
 
     # Declared again, because the `release` of a `Condition` needs no session.
     @_needs_session
@@ -551,7 +636,11 @@ class RLock(_ReentrantLock):
         """
 
 class ReadWriteLock(_Lock):
-    """A lock that many callers hold to read, or one holds to write. It is fair to both."""
+    """A lock that many callers hold to read, or one holds to write. It is fair to both.
+
+    While a writer is waiting, new readers wait behind that writer. A caller that already holds the
+    lock acquires it again at once, except that `acquire_write` raises RuntimeError for a reader.
+    """
 
     @_acquires("release_read", shared=True)
     @_call
@@ -588,7 +677,20 @@ class ReadWriteLock(_Lock):
         """Return the number of callers that hold the lock to read."""
 
 class Semaphore(_Held):
-    """A semaphore. The cluster releases the permits of a session when it ends."""
+    """A semaphore. The cluster releases the permits of a session when it ends.
+
+    Each acquired permit has its own fencing token. Any caller may call `release`, even in another
+    program. But release a permit in the thread or asyncio task that has acquired it, or you may
+    free the permit of another holder. `release` frees the first of these permits that exists: the
+    permit whose token guards the call, the caller's latest permit, the latest permit of the
+    caller's session, and the oldest permit of any holder.
+
+    A reset takes all permits from their holders, whose `release` then frees nothing and raises
+    `LockLost`. If another caller releases in a former holder's place, the semaphore frees one
+    permit too many, and warns. Removing a semaphore forgets all its holders.
+
+    `count` is another name for `value`.
+    """
 
     def __init__(self, value: int = 1, count: int | None = None) -> None: ...
     @_call
@@ -621,7 +723,11 @@ class BoundedSemaphore(Semaphore):
         """Release `n` permits. Raise ValueError if fewer are acquired."""
 
 class Event(_Described):
-    """A flag that callers can wait for. It starts cleared."""
+    """A flag that callers can wait for. It starts cleared.
+
+    `set` wakes all waiting calls, even if `clear` follows at once. The events that readers get are
+    `("set",)` and `("clear",)`.
+    """
 
     @_call
     def __concoordinit__(self) -> None:
@@ -640,7 +746,11 @@ class Event(_Described):
         """Wait until the event is set, for at most `timeout` seconds. Return whether it is set."""
 
 class Condition(_ReentrantLock):
-    """A condition variable with its own reentrant lock."""
+    """A condition variable with its own reentrant lock.
+
+    Unlike in Python, a `wait` that is interrupted leaves the caller without the lock. If a notified
+    caller dies before it has the lock again, the condition notifies the next waiting caller.
+    """
 
     def __init__(self, lock: None = None) -> None: ...
     @_call
@@ -683,7 +793,12 @@ class Condition(_ReentrantLock):
         """Return the fencing token of the lock's holder, or None."""
 
 class Barrier(_Described):
-    """A barrier that `parties` callers pass together. It can be used repeatedly."""
+    """A barrier that `parties` callers pass together. It can be used repeatedly.
+
+    The barrier breaks if a waiting caller times out, stops waiting, or loses its session. `action`
+    must be None: let the caller whose `wait` returns 0 do that work. `count` is another name for
+    `parties`. On a proxy for asyncio, `parties`, `n_waiting` and `broken` are methods.
+    """
 
     def __init__(
         self,
@@ -729,7 +844,12 @@ class Barrier(_Described):
         """Whether the barrier is broken."""
 
 class DoubleBarrier(_Described):
-    """A barrier that `parties` callers enter together and leave together, repeatedly."""
+    """A barrier that `parties` callers enter together and leave together, repeatedly.
+
+    Once enough callers have entered, a latecomer enters without waiting, unless the others have
+    begun to leave. A caller that times out or loses its session counts as having left. `count` is
+    another name for `parties`.
+    """
 
     def __init__(self, parties: int = 1, count: int | None = None) -> None: ...
     @_call
@@ -761,7 +881,10 @@ class DoubleBarrier(_Described):
         """Return the number of callers that wait to enter."""
 
 class CountDownLatch(_Described):
-    """A counter that callers can wait for to reach zero."""
+    """A counter that callers can wait for to reach zero.
+
+    The events are `("count", count)`.
+    """
 
     def __init__(self, count: int = 0) -> None: ...
     @_call
@@ -784,7 +907,11 @@ class CountDownLatch(_Described):
         """Return the count."""
 
 class Election(_Held):
-    """An election. Candidates lead one at a time, in the order in which they campaigned."""
+    """An election. Candidates lead one at a time, in the order in which they campaigned.
+
+    The winner leads until it resigns or its session ends. The events are `("lead", value, epoch)`
+    for a new leader or a new value, and `("resign", epoch)`.
+    """
 
     @_call
     def __concoordinit__(self) -> None:
@@ -827,6 +954,8 @@ class Keyspace:
     create_revision, mod_revision, version, lease)`. `key` selects one key, with `end` those before
     that, and with `prefix` all that start with it. A call with `within` refuses a lease that has a
     key outside of these prefixes.
+
+    The events are `("put", key, value, revision)` and `("delete", key, revision)`.
     """
 
     @_call
@@ -925,7 +1054,12 @@ class Keyspace:
     @_adds
     @_call
     def grant(self, ttl: int, lease: int = 0) -> dict[str, Any]:
-        """Create a lease for `ttl` seconds, at least 2. Return its id as `lease`, and its `ttl`."""
+        """Create a lease for `ttl` seconds, at least 2. Return its id as `lease`, and its `ttl`.
+
+        The ids are numbered in order, and a client of etcd's API that guesses an id can read the
+        lease's time, or revoke the lease while it has no keys. To prevent that, pass a random id as
+        `lease`.
+        """
     @_call
     def renew(self, lease: int, within: list[bytes | str] | None = None) -> dict[str, Any]:
         """Start the time of a lease again. Return its `ttl`, which is 0 if it has ended."""

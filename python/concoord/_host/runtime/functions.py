@@ -313,7 +313,14 @@ def fencing_token() -> int:
     50
 
     A client passes the token to `concoord.guarded_by`. Each guarded call then runs only if the
-    method `__concoord_guards__(self, token)` of the issuing object returns True.
+    method `__concoord_guards__(self, token)` of the issuing object returns True. The due timers of
+    that object fire before the check, so a guarded read costs as much as a write. The check may
+    read only its own object, and can't use `concoord.get`, `concoord.caller` or
+    `concoord.log_time`.
+
+    Such a guard can't protect a built-in object. Any client may use the token if it has the right
+    `--read` for the issuing object. Tokens keep growing after a removal, an upgrade or a restore.
+    But a restore brings back the object's old state, so an old token may be valid again.
 
     Returns:
         An int that is greater than all tokens that the objects of this class have issued.
@@ -369,8 +376,16 @@ def call_when_lost(session: int, method: str, /, *args: Any, **kwargs: Any) -> i
     >>> db.get(Room, "lobby").guests
     []
 
-    Use this function in a method, to clean up after a client that has exited or crashed. Unlike the
-    hook `__concoord_lost__`, this function costs other objects nothing.
+    Use this function in a method, to clean up after a client that has exited or crashed.
+
+    The hook `__concoord_lost__(self, session)` reports the same, but makes the replicas load and
+    write every object of the class whenever any client ends. To replace the hook, first install a
+    version that has both, with a migration that calls this function for each stored session. Then
+    install a version without the hook.
+
+    If your class works like a lock, define `__concoord_holders__(self)`, which changes nothing, and
+    returns a dict from each holding session to the `time.time()` of its acquisition.
+    `concoord locks` then shows the holders of each object that has a pending `call_when_lost`.
 
     Args:
         session: The number of the session, usually `concoord.caller().session`. If the session has

@@ -45,9 +45,19 @@ def call_later(seconds: Duration, method: str, /, *args: Any, **kwargs: Any) -> 
     >>> db.get(Seat, "7A").is_free
     True
 
-    Use this function in a method. The timer is stored with the object, and all replicas fire it at
-    the same place among the calls of clients. The duration also passes while the folder is closed
-    or the cluster is down. A timer that is due by then fires before the first call.
+    Use this function in a method. The timer is stored with the object, and so are its arguments,
+    which are not copied. Timers fire in the order of their times, and the timers of one object with
+    the same time fire in the order of their creation. If many timers become due at once, a read may
+    see an object whose due timers have not fired yet.
+
+    The duration also passes while the folder is closed or the cluster is down, and a timer that is
+    due by then fires before the first call. The time between a backup and its restore does not
+    count. Nor does an outage that begins while the cluster's time is ahead, or that ends while the
+    clocks are behind.
+
+    If the method raises an exception, the object keeps the timer as failed, for
+    `concoord timers retry`. The method's changes stay, unless the method is atomic, or an index
+    refuses the new values.
 
     Args:
         seconds: A `Duration`. Even with 0, the timer fires only after the running call, with a
@@ -89,7 +99,7 @@ def call_at(when: float | datetime, method: str, /, *args: Any, **kwargs: Any) -
     >>> LocalObjects(Auction).get(Auction, "vase").start(end)
 
     The timer fires once `time.time()` has reached `when`. Unlike a timer of `concoord.call_later`,
-    this timer follows the clocks of the hosts if they are set.
+    this timer follows the clocks of the hosts if they are set. It may then fire ten seconds late.
 
     Args:
         when: A `datetime` with a time zone, or seconds since 1970.
@@ -194,6 +204,19 @@ def wake(command: Command, value: Any = NOT_GIVEN, /) -> bool:
     ...     def open(self):
     ...         while self.waiting:
     ...             concoord.wake(self.waiting.pop(), "come in")
+
+    A method must not sleep, because that would stop all other calls. To make its caller wait, the
+    method stores its `_concoord_command`, and raises `BlockingReturn`. A later call or timer of the
+    same object ends the wait with this function. A wait can also end in these ways:
+
+    - The client cancels the call. ConCoord then calls the object's hook
+      `__concoord_cancelled__(self, command)`, which should forget the call.
+    - The client's session ends. To forget the call then, use `concoord.call_when_lost`.
+    - The object is removed, and the call raises `ObjectRemovedError`.
+    - A client resets the object with `__concoordinit__`, and the call raises `RuntimeError`.
+
+    Classes that were written for the original ConCoord raise `UnblockingReturn` instead, or use the
+    locks and conditions of `concoord.threadingobject`.
 
     Args:
         command: The `_concoord_command` of the waiting call. ConCoord passes that last parameter to

@@ -46,6 +46,9 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
         >>> [job["id"] for job in jobs.find(state="ready")["jobs"]]
         ['invoice-17']
 
+        The job that has changed last comes first, except that ready jobs are sorted by task, and
+        running jobs by worker.
+
         Args:
             state: List only the jobs in this state, such as `"dead"`.
             task: List only the jobs of the task with this name.
@@ -61,9 +64,9 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
     def show(self, id: str) -> DataOrNone:
         """Return the details of the job with this id.
 
-        >>> _ = invoice.start("bob", id="invoice-17")
-        >>> jobs.show("invoice-17")["state"]
-        'ready'
+        Times are seconds since 1970, and values are cut to 500 characters. The `outcome` of an
+        attempt is `done`, `failed`, `lost`, `timed_out`, `suspended`, `handed_back`, `declined` or
+        `cancelled`.
 
         Returns:
             A dict with the job's state, its steps, its last 50 `attempts`, its last `error`, its
@@ -74,9 +77,8 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
     def counts(self) -> Data:
         """Count the jobs of the queue.
 
-        >>> _ = invoice.start("bob")
-        >>> jobs.counts()["states"]["ready"]
-        1
+        A restored backup may lack erased jobs that the queue still counts. The next worker corrects
+        the number of each state that has fewer than 1,000 jobs.
 
         Returns:
             A dict. `states` and `tasks` count the stored jobs, and `totals` has the counts of all
@@ -89,9 +91,8 @@ class QueueCalls(Generic[Data, DataOrNone, Nothing]):
     def keep_finished(self, seconds: Duration) -> Nothing:
         """Set how long the queue keeps a job that is done or cancelled, from now on.
 
-        >>> jobs.keep_finished("30d")
-
-        Dead jobs stay until you retry or delete them.
+        The default is a week. The id of a deleted job can start a new job. Dead jobs stay until you
+        retry or delete them.
 
         Args:
             seconds: The `Duration` after which such a job is deleted.
@@ -110,8 +111,7 @@ class BaseHandle(Generic[Changed]):
     def signal(self, name: str, value: object = None) -> Changed:
         """Send a value to the job, which receives it with `Job.wait_for`, now or later.
 
-        >>> invoice.start("bob").signal("approved", {"by": "ada"})
-        True
+        If several signals have the same name, only the first one counts.
 
         Args:
             name: The name of the signal.
@@ -125,10 +125,6 @@ class BaseHandle(Generic[Changed]):
     def cancel(self) -> Changed:
         """Cancel the job. The job's worker notices that within a second.
 
-        >>> handle = invoice.start("bob")
-        >>> handle.cancel(), handle.status()
-        (True, 'cancelled')
-
         The worker then cancels an `async def` task. A task in a thread runs to the end of its step,
         whose result is refused.
 
@@ -140,11 +136,10 @@ class BaseHandle(Generic[Changed]):
     def retry(self, *, failed_steps: bool = False) -> Changed:
         """Run a dead or cancelled job again. The job keeps its stored steps.
 
-        >>> handle = invoice.start("bob")
-        >>> handle.cancel(), handle.retry(), handle.status()
-        (True, True, 'ready')
-
-        A failed step runs again if no other step has begun since its failure.
+        The job again has `max_attempts` attempts. A failed step runs again, with all its tries, if
+        no other step or wait has begun since its failure. A later step may have reacted to the
+        failure, as a refund does, so that failure stays. If the job died because its last wait
+        timed out, that wait starts again.
 
         Args:
             failed_steps: Whether to run all failed steps again, whatever has followed them. The job
@@ -160,10 +155,6 @@ class BaseHandle(Generic[Changed]):
 
     def delete(self) -> Changed:
         """Delete a job that is done, dead or cancelled.
-
-        >>> handle = invoice.start("bob")
-        >>> handle.delete(), handle.cancel(), handle.delete()
-        (False, True, True)
 
         Returns:
             False if the job has not ended, and otherwise True.

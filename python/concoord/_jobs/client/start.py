@@ -46,7 +46,14 @@ def start_job(
     'cart-ada'
 
     If the method raises an exception, the job was never started. So the job exists exactly if the
-    changes of the method do. Erasing the object also erases the job, once the job has ended.
+    changes of the method do. Erasing the object also erases the job, once the job has ended, but
+    not the jobs that this job has started. A plain removal leaves the job alone.
+
+    The method `on_failure` is also called if the job is removed before its end, but not a second
+    time after a retry. A step that was running may still take effect after the call. When you
+    rename the method, keep the old name until its jobs have ended: without that name, the job gets
+    a warning, and the queue tries again every minute. If you have removed the object, and have
+    created another one with its name, the new object gets the call.
 
     Args:
         queue: The name of the queue.

@@ -90,7 +90,13 @@ class BaseJob:
     def step_key(self) -> str:
         """An idempotency key for the running step, to pass to a service such as a payment API.
 
-        The key is the same in all tries of this step, and no other step has that key.
+        The key has 32 hexadecimal digits. It is the same in all tries of this step, also after
+        `Handle.retry`. A job that you start anew gets other keys, even with the same id.
+
+        That also applies to a job that a client starts again because a restore has lost it. If your
+        clients may do that, take the idempotency key from your own data, such as the number of the
+        order. A lost job gets its old keys back only if it is started with the same task, arguments
+        and `id` by a timer, a schedule or a step that the backup contains.
         """
         return self._run.step_key()
 
@@ -165,6 +171,30 @@ class Job(BaseJob):
     After a failure, a sleep or a wait, a worker runs the task again from its beginning. Each step,
     sleep or wait that has ended then returns its stored outcome at once. So give each of them its
     own name within the job, and put every effect on the outside world into a step.
+
+    A task may choose its steps only by its arguments, and by the outcomes of its steps and waits.
+    Steps that run concurrently must not depend on each other.
+
+    A job may have 1,000 steps and waits, and 1,000 signals. Its arguments, outcomes, signals and
+    result may take 3 MiB together. An id, a key or a name may have 255 bytes of UTF-8, without
+    control characters. The job is dead at once if it uses a name twice, except for the name of a
+    failed step, or if a result can't be stored.
+
+    **Failures.** The job is also dead at once if the task raises the final failure of a step, an
+    exception `from` that failure, or a group that contains it. So it is after a `FatalJobError`,
+    and after the `TimeoutError` of a wait. Any other exception uses up an attempt.
+
+    **Threads.** To run steps in a thread pool, hand the task's context to each thread, as in
+    `pool.submit(contextvars.copy_context().run, function)`. Without the context, a thread may only
+    run steps with distinct names, and not during a `Job.race` or `Job.timeout`. Let all concurrent
+    steps end before you undo anything after a failure.
+
+    **Changed code.** A worker declines a job if the stored arguments, results or signals don't fit
+    its code, or if a new step begins although the run has skipped a stored step. The queue offers
+    the job again, at intervals that grow to five minutes. After about an hour, each refusal uses up
+    an attempt. If the function of a step has already begun when the worker notices the mismatch,
+    the job is dead at once. Inner steps, and steps that ran concurrently, may be skipped. But of
+    each group of concurrent steps, keep one step that has succeeded, and each step that has failed.
     """
 
     @overload
@@ -178,24 +208,23 @@ class Job(BaseJob):
     def step(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         """Call a function, and store its result. Later runs get the result without a call.
 
-        >>> @jobs.task
-        ... def total(job, prices):
-        ...     return job.step("add up", sum, prices)
-        >>> with LocalJobs(jobs):
-        ...     total.start([3, 4]).result()
-        7
-
         The function runs at least once. It runs again if the worker dies before the outcome is
         stored, so pass `Job.step_key` to a service that must not act twice.
 
         If the function raises an exception, the step tries again, with the `max_attempts` and the
-        `backoff` of the task. The task sees only the exception of the last try, or a
-        `FatalJobError`. That failure is stored and final: later runs get a copy of it. If the task
-        does not catch it, the job is dead.
+        `backoff` of the task. Between two tries, the job sleeps as in `Job.sleep`. The task sees
+        only the exception of the last try, or a `FatalJobError`. That failure is stored and
+        *final*: later runs get a copy of it, without its traceback. Of an attribute that can't be
+        stored, such as an HTTP response, the copy keeps only the numbers and strings.
+
+        The function may call `job.step` again. Such an inner step makes its tries within the outer
+        step, so the job stays on its worker during the pauses. The next try of the outer step gets
+        the stored outcomes of its inner steps. If the outer function raises the final failure of an
+        inner step, the outer step fails at once.
 
         Args:
             name: The name of the step, which no other step of this job may have.
-            function: The function to call. The function must not sleep or wait through the job.
+            function: The function to call. If it sleeps or waits through the job, the job is dead.
             *args: The positional arguments of the function.
             **kwargs: The keyword arguments of the function, and the following option.
             former_name: The earlier name of a renamed step, under which older jobs have stored its
@@ -258,9 +287,14 @@ class Job(BaseJob):
         ...     handle.result()
         ('expired', None)
 
-        The outcome is stored, so later runs call none of the functions. Each function gets a
-        thread. A loser ends when its running step ends, and the next step of the job waits for
-        that.
+        The outcome is stored, so later runs call none of the functions. So use only the result of
+        the race, and no variable that a function sets. The names of a function's steps begin with
+        the race and the keyword, as in `decision/expired/deadline`.
+
+        Each function gets a thread. A loser begins no further step. Its running step is neither
+        stopped nor undone: the job waits for that step, at most until the task's `time_limit`, and
+        drops its result. So the functions should have their effects only in steps, and you clean up
+        in a step after the race.
 
         Args:
             name: The name of the race, which no step of this job may have.
@@ -295,6 +329,9 @@ class Job(BaseJob):
         ...     handle.result()
         'expired'
 
+        As in a race, a step that is running at the deadline continues to its end. So a step that
+        cleans up must expect that the work was done after all.
+
         Args:
             name: The name of the race, which no step of this job may have.
             seconds: The `Duration` that the function may take. The time also passes while the job
@@ -318,15 +355,8 @@ class Job(BaseJob):
     ) -> None:
         """Pause the job. The job occupies no worker meanwhile, and continues on any worker.
 
-        >>> @jobs.task
-        ... def trial(job):
-        ...     job.sleep("trial period", days=30)
-        ...     return "ended"
-        >>> with LocalJobs(jobs) as local:
-        ...     handle = trial.start()
-        ...     local.advance(days=30)
-        ...     handle.result()
-        'ended'
+        The method ends this run of the task by raising `JobInterrupted`, as each wait does. The
+        time also passes while the folder is closed or the cluster is down.
 
         Args:
             name: The name of the sleep, which no step of this job may have.
@@ -338,16 +368,6 @@ class Job(BaseJob):
 
     def wait_for(self, name: str, /, timeout: Duration | None = None, **units: float) -> Any:
         """Wait for a signal from `Handle.signal`. The job occupies no worker meanwhile.
-
-        >>> @jobs.task
-        ... def review(job):
-        ...     return job.wait_for("approval", days=3)
-        >>> with LocalJobs(jobs):
-        ...     handle = review.start()
-        ...     handle.signal("approval", "by ada")
-        ...     handle.result()
-        True
-        'by ada'
 
         Args:
             name: The name of the signal. The signal may have arrived before the wait.
@@ -400,15 +420,8 @@ class Job(BaseJob):
     def result_of(self, name: str, handle: Any, /) -> Any:
         """Wait for another job of the same queue. This job occupies no worker meanwhile.
 
-        >>> @jobs.task
-        ... def close_month(job):
-        ...     child = invoice.start("bob", id=f"{job.id}-bob")
-        ...     return job.result_of("invoice", child)
-        >>> with LocalJobs(jobs):
-        ...     close_month.start().result()
-        'invoice for bob'
-
-        Each of the errors below is a final failure of this step.
+        The queue keeps the other job's result until this job has read it. Up to 1,000 jobs may wait
+        for one job. Each of the errors below is a final failure of this step.
 
         Args:
             name: The name of the wait, which no step of this job may have.
@@ -465,7 +478,18 @@ class AsyncJob(BaseJob):
     ...     total.start([3, 4]).result()
     7
 
-    The task runs in the event loop of its worker, so its steps must not block.
+    The task runs in the event loop of its worker, so its steps must not block. If the function of a
+    step returns an awaitable, the step awaits it. `race` and `timeout` also take coroutines, and
+    cancel the losers. But a coroutine can't be tried again, so prefer a function that returns it.
+
+    - Prefer `job.timeout` to `asyncio.timeout`, which measures only one run. A step that
+      `asyncio.timeout` cancels counts as failed, and each later run waits for the whole time again.
+    - Before you undo anything after a failure, let all concurrent steps end, with
+      `asyncio.gather(..., return_exceptions=True)`. Steps that outlive the task get 8 seconds to
+      finish.
+    - When the job leaves its worker for a wait, the worker cancels all asyncio tasks of the job.
+    - Cancelling a step does not stop its thread. The job waits for the threads of
+      `asyncio.to_thread`, but does not see the threads of `run_in_executor`.
     """
 
     @overload

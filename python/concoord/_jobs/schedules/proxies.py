@@ -48,8 +48,17 @@ class BaseSchedule(Generic[Nothing]):
         >>> monthly.rule().task
         'invoice'
 
-        Due times that have already come still get their runs. With a `task`, the cluster itself
-        starts one job for each due time, so no proxy needs to be open.
+        Due times that have already come still get their runs, for up to 100 old rules. The new
+        `catch_up` selects among the missed times of each old rule separately. A paused schedule
+        stays paused.
+
+        With a `task`, the cluster itself starts one job for each due time, with an id such as
+        `invoice/bob@2027-02-01T00:00:00Z`. Such a schedule refuses `take` and `run_forever`. If no
+        worker takes the jobs, up to 100 jobs pile up, and further due times count as missed. If the
+        schedule can't start a job, it tries again, and the `error` of its `Rule` has the reason.
+
+        To set a `task`, a token needs `--call` for the schedule and for `Jobs/QUEUE.permit_rule`.
+        The schedule goes on starting jobs after the token has expired or was revoked.
 
         Args:
             every: An interval, as for `Schedule`.
@@ -58,7 +67,7 @@ class BaseSchedule(Generic[Nothing]):
             catch_up: Which of several missed due times get a run, as for `Schedule`.
             replace: Whether this rule replaces a different rule that the schedule has already.
             task: A `Task`, or the name of a task.
-            args: The positional arguments of each job.
+            args: The positional arguments of each job. All arguments may take 1 MiB.
             kwargs: The keyword arguments of each job.
             priority: The priority of each job.
             key: The key of each job. Without a key, the jobs of the rule may overlap.
@@ -74,35 +83,15 @@ class BaseSchedule(Generic[Nothing]):
         return self._calls.end(self._calls.set_rule(rule, job, replace=replace))
 
     def pause(self) -> Nothing:
-        """Start no further run until `Schedule.resume`. A run that has begun continues.
-
-        >>> from concoord.proxy import Schedule
-        >>> report = db.get(Schedule, "report", every="1h")
-        >>> report.pause()
-        >>> report.next_due() is None
-        True
-        """
+        """Start no further run until `Schedule.resume`. A run that has begun continues."""
         return self._calls.end(self._calls.pause())
 
     def resume(self) -> Nothing:
-        """End a pause. The due times within the pause get no run.
-
-        >>> from concoord.proxy import Schedule
-        >>> report = db.get(Schedule, "report", every="1h")
-        >>> report.pause()
-        >>> report.resume()
-        >>> report.rule().paused
-        False
-        """
+        """End a pause. The due times within the pause get no run."""
         return self._calls.end(self._calls.resume())
 
     def guarded_by(self, holder: Any, token: int | None = None) -> NoReturn:
         """Raise `TypeError`, because a schedule can't be guarded.
-
-        >>> from concoord.proxy import Lock, Schedule
-        >>> db.get(Schedule, "report").guarded_by(db.get(Lock, "deploy"))
-        Traceback (most recent call last):
-        TypeError: a Schedule can't be guarded: fence the writes of the job with run.token
 
         After a lost lock, a guard would refuse `Run.complete` and `Run.release`.
         """
