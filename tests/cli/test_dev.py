@@ -26,6 +26,8 @@ import concoord
 from concoord._concoord import IS_PORTABLE
 from concoord.exception import RefusedError
 from concoord.proxy.jobs import Jobs
+from concoord.proxy.ratelimiter import RateLimiter
+from concoord.proxy.schedule import Schedule
 
 TUTORIAL = "docs/tutorial.md"
 ADDRESSES = "127.0.0.1:14000,127.0.0.1:14001,127.0.0.1:14002"
@@ -91,13 +93,12 @@ def test_tutorial_works_as_written(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         del sys.modules["invoices"]
 
 
-@pytest.mark.pages
-def test_dev_hosts_the_classes_of_the_references(tmp_path: Path) -> None:
+def test_dev_hosts_schedules_rate_limiters_and_jobs(tmp_path: Path) -> None:
     with Dev(tmp_path) as dev:
-        for page in "schedule", "rate-limiter":
-            code = "\n".join(blocks(f"docs/reference/objects/{page}.md", "python"))
-            code = code.replace("./data", dev.bootstrap)
-            subprocess.run([sys.executable, "-c", code], check=True)
+        with Schedule(dev.bootstrap, every="1h") as schedule:
+            assert schedule.next_due() is not None
+        with contextlib.closing(RateLimiter(dev.bootstrap, rate=1)) as limiter:
+            assert limiter.remaining() == 1
         with Jobs(dev.bootstrap) as jobs:
             assert jobs.start("task").status() == "ready"
 

@@ -29,7 +29,6 @@ NEEDS = {
     "long/test_recipes.py::test_second_celery_beat_starts_when_the_first_one_has_died": (
         "redis-server"
     ),
-    "long/test_recipes.py::test_lock_replaces_that_of_kazoo": "java",
     "client/test_testing.py::test_minority_cannot_serve_until_the_partition_heals": ("root, nft"),
 }
 

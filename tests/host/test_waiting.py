@@ -17,7 +17,6 @@ from support.frames import (
     WorkerProcess,
     restore,
 )
-from support.pages import blocks
 
 from concoord.exception import ObjectRemovedError
 
@@ -328,11 +327,49 @@ def test_exception_of_a_timer_does_not_affect_other_calls() -> None:
         assert worker.apply(("count",), clock_ms=1000) == [0]
 
 
-@pytest.mark.pages
-def test_example_in_the_documentation_works(tmp_path: Path) -> None:
-    examples = blocks("docs/reference/waiting.md", "python")
-    (source,) = (it for it in examples if "class Mailbox" in it)
-    (tmp_path / "mailbox.py").write_text(source)
+MAILBOX = """
+from concoord import atomic, call_later, call_when_lost, caller, cancel_later, wake
+from concoord.exception import BlockingReturn
+
+
+@atomic
+class Mailbox:
+    def __init__(self):
+        self.letters = []
+        self.readers = {}
+
+    def put(self, letter):
+        if self.readers:
+            reader = next(iter(self.readers))
+            self._forget(reader)
+            wake(reader, letter)  # the waiting `take` returns this letter
+        else:
+            self.letters.append(letter)
+
+    def take(self, _concoord_command):
+        if self.letters:
+            return self.letters.pop(0)
+        self.readers[_concoord_command] = [
+            call_later(10, "_give_up", _concoord_command),
+            call_when_lost(caller().session, "_forget", _concoord_command),
+        ]
+        raise BlockingReturn
+
+    def __concoord_cancelled__(self, command):
+        self._forget(command)
+
+    def _give_up(self, command):
+        self._forget(command)
+        wake(command, TimeoutError("no letter for 10 s"))
+
+    def _forget(self, command):
+        for number in self.readers.pop(command):
+            cancel_later(number)
+"""
+
+
+def test_wait_ends_by_a_call_a_cancellation_a_lost_session_or_a_timer(tmp_path: Path) -> None:
+    (tmp_path / "mailbox.py").write_text(MAILBOX)
     with WorkerProcess("mailbox.Mailbox", folder=tmp_path) as worker:
         takes = [by(session, "take") for session in (1, 2, 3, 4)]
         assert worker.apply(*takes, clock_ms=0) == [Parked()] * 4

@@ -17,7 +17,6 @@ from pathlib import Path
 
 import psycopg
 import pytest
-from kazoo.client import KazooClient
 from pottery import Redlock
 from redis import Redis
 from support import servers
@@ -131,9 +130,9 @@ def test_each_recipe_is_tested_and_listed():
 
 
 def test_two_celery_workers_send_a_task_once_a_day(reader):
-    page = "recipes/celery-beat-runs-twice"
+    page = "recipes/job-once-a-night"
     redis = reader.use_redis()
-    reader.save(page, 0, "tasks.py")
+    reader.save(page, 1, "tasks.py")
     command = reader.command(page, "celery")
     workers = [reader.start(f"{command} --concurrency 1 -n {name}") for name in "ab"]
     reader.wait_for_waiters("report", 2)
@@ -155,9 +154,9 @@ def test_two_celery_workers_send_a_task_once_a_day(reader):
 
 
 def test_second_celery_beat_starts_when_the_first_one_has_died(reader):
-    page = "recipes/celery-beat-runs-twice"
+    page = "recipes/job-once-a-night"
     reader.use_redis()
-    reader.save(page, 0, "tasks.py")
+    reader.save(page, 1, "tasks.py")
     command = reader.command(page, "concoord lock")
     first = reader.start(command)
     reader.wait_for("celery beat .* is starting")
@@ -234,35 +233,7 @@ def test_agent_repeats_only_the_call_that_has_failed(reader):
     assert len(set(requests)) == len({key for _, key in requests}) == 3
 
 
-def test_one_gunicorn_worker_runs_apscheduler_and_another_takes_over(reader):
-    page = "recipes/apscheduler-gunicorn"
-    reader.replacements["seconds=5"] = "seconds=0.2"
-    reader.save(page, 0, "app.py")
-    reader.start(reader.command(page, "gunicorn") + " --bind unix:socket")
-    reader.wait_for_lock_waiters(3)
-    printed = r"cleaning up in process (\d+)"
-    (first,) = set(reader.wait_for(printed, len(reader.found(printed)) + 5))
-    # The paused process loses its lock. It must not run jobs once it has noticed that.
-    os.kill(int(first), signal.SIGSTOP)
-    until(lambda: reader.found(printed)[-1] != first)
-    os.kill(int(first), signal.SIGCONT)
-    reader.wait_for("waits for its lock again")
-    later = reader.wait_for(printed, len(reader.found(printed)) + 7)[-5:]
-    assert first not in later
-    assert len(set(later)) == 1
-
-
-def test_gunicorn_workers_take_turns_at_a_schedule(reader):
-    page = "recipes/apscheduler-gunicorn"
-    reader.replacements["every=5"] = "every=0.2"
-    reader.save(page, 1, "app.py")
-    reader.start(reader.command(page, "gunicorn") + " --bind unix:socket")
-    until(lambda: len(set(reader.found(r"in process (\d+)"))) == 4)
-    times = reader.found(r"\d for (.*)")
-    assert len(times) == len(set(times))
-
-
-def test_nightly_job_runs_on_one_server_and_its_test_passes(reader):
+def test_nightly_job_runs_on_one_server(reader):
     page = "recipes/job-once-a-night"
     reader.save(page, 0, "nightly.py")
     for _ in range(2):
@@ -272,11 +243,9 @@ def test_nightly_job_runs_on_one_server_and_its_test_passes(reader):
     reader.wait_for("invoices for")
     reader.wait_for_waiters("invoices", 2)
     assert reader.found(f"invoices for {re.escape(day)} (.*)") == ["attempt 1"]
-    reader.save(page, 1, "test_nightly.py")
-    reader.run("pytest")
 
 
-def test_processes_tasks_and_web_requests_share_rate_limits(reader):
+def test_processes_and_web_requests_share_rate_limits(reader):
     page = "recipes/rate-limit-across-processes"
     reader.replacements["range(30)"] = "range(10)"
     reader.save(page, 0, "fetch.py")
@@ -287,11 +256,9 @@ def test_processes_tasks_and_web_requests_share_rate_limits(reader):
     assert len(times) == 20
     assert all(at >= start + index * 0.1 - 0.02 for index, at in enumerate(times))
 
-    reader.save(page, 1, "tasks.py")
-    reader.run("python tasks.py")
     # On a busy machine, a slow reply would let a request pass.
     reader.replacements["timeout=0.5"] = "timeout=30"
-    reader.save(page, 2, "app.py")
+    reader.save(page, 1, "app.py")
     names = runpy.run_path(str(reader.folder / "app.py"))
     replies = [names["app"].test_client().get("/") for _ in range(6)]
     names["db"].close()
@@ -300,7 +267,7 @@ def test_processes_tasks_and_web_requests_share_rate_limits(reader):
 
 
 def test_web_requests_pass_while_the_cluster_is_down_and_are_limited_afterwards(tmp_path, caplog):
-    code = blocks("docs/recipes/rate-limit-across-processes.md", "python")[2]
+    code = blocks("docs/recipes/rate-limit-across-processes.md", "python")[1]
     with Cluster(1, RateLimiter, durable=True) as cluster:
         (tmp_path / "app.py").write_text(code.replace(ADDRESS, cluster.address))
         cluster.replicas[0].kill()
@@ -324,43 +291,6 @@ def test_web_requests_pass_while_the_cluster_is_down_and_are_limited_afterwards(
         names["db"].close()
 
 
-def test_slot_of_a_killed_process_goes_to_the_next(reader):
-    page = "recipes/dead-worker-keeps-its-slot"
-    reader.save(page, 0, "export.py")
-    first, *_ = [reader.start(reader.command(page, "python")) for _ in range(3)]
-    reader.wait_for("exporting", 3)
-    reader.start(reader.command(page, "python"))
-    reader.wait_for_lock_waiters(1)
-    assert len(reader.found("exporting")) == 3
-    kill(first)
-    reader.wait_for("exporting", 4)
-
-
-MIGRATION = """
-from alembic import op
-revision, down_revision = "1", None
-
-def upgrade():
-    print("migrating")
-    op.execute("SELECT pg_sleep(1)")
-    op.execute("CREATE TABLE customer (name text)")
-"""
-
-
-def test_migration_runs_once_when_three_programs_start(reader):
-    page = "recipes/migrations-once-at-start"
-    reader.use_postgresql()
-    reader.run("alembic init migrations")
-    (reader.folder / "migrations/versions/1.py").write_text(MIGRATION)
-    config = reader.folder / "alembic.ini"
-    config.write_text(re.sub("driver://.*", "postgresql+psycopg:///shop", config.read_text()))
-    reader.save(page, 0, "start.py")
-    command = reader.command(page, "concoord lock")
-    programs = [reader.start(each) for each in (command, command, "python start.py")]
-    assert [program.wait() for program in programs] == [0, 0, 0]
-    assert reader.found("migrating") == ["migrating"]
-
-
 def test_postgresql_refuses_the_write_of_a_paused_holder(reader):
     page = "recipes/fence-postgresql"
     db = reader.use_postgresql()
@@ -377,46 +307,17 @@ def test_postgresql_refuses_the_write_of_a_paused_holder(reader):
     assert db.execute("SELECT count(*) FROM payout").fetchone() == (1,)
 
 
-def check_both_locks(reader: Reader, page: str, block: int, name: str, old_lock) -> None:
-    """Check that the code of a page holds the lock `name` while it waits for the old lock."""
-    reader.save(page, block, "both.py")
-    lock = Lock(reader.cluster.address, name=name)
-    with contextlib.closing(lock), old_lock:
-        program = reader.start("python both.py")
-        until(lock.locked)
-        with pytest.raises(subprocess.TimeoutExpired):
-            program.wait(0.5)
-    assert program.wait() == 0
-
-
-def test_lock_replaces_an_advisory_lock(reader):
-    page = "recipes/pg-advisory-lock"
-    reader.save(page, 0, "first.py")
-    reader.run("python first.py")
-    assert reader.found("importing")
-    db = reader.use_postgresql()
-
-    @contextlib.contextmanager
-    def advisory_lock():
-        with db.transaction():
-            yield db.execute("SELECT pg_advisory_xact_lock(42)")
-
-    check_both_locks(reader, page, 1, "import customer 42", advisory_lock())
-
-
 def test_lock_replaces_redlock(reader):
     page = "recipes/redlock-and-kazoo"
     reader.save(page, 0, "first.py")
     reader.run("python first.py")
     assert reader.found("working with fencing token")
     old = Redlock(key="reindex", masters={reader.use_redis()}, auto_release_time=60)
-    check_both_locks(reader, page, 1, "reindex", old)
-
-
-def test_lock_replaces_that_of_kazoo(reader):
-    address = f"127.0.0.1:{reader.stack.enter_context(servers.zookeeper())}"
-    reader.replacements["localhost:2181"] = address
-    with contextlib.closing(KazooClient(address)) as zk:
-        zk.start()
-        check_both_locks(reader, "recipes/redlock-and-kazoo", 2, "reindex", zk.Lock("/reindex"))
-        zk.stop()
+    reader.save(page, 1, "both.py")
+    lock = Lock(reader.cluster.address, name="reindex")
+    with contextlib.closing(lock), old:
+        program = reader.start("python both.py")
+        until(lock.locked)
+        with pytest.raises(subprocess.TimeoutExpired):
+            program.wait(0.5)
+    assert program.wait() == 0

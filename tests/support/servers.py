@@ -17,8 +17,6 @@ from support.waiting import until
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-ZOOKEEPER = Path("/usr/share/java/zookeeper.jar")
-
 
 @contextlib.contextmanager
 def reserved_port() -> Iterator[int]:
@@ -53,22 +51,6 @@ def redis() -> Iterator[int]:
     ):
         until(lambda: accepts(port))
         yield port
-
-
-@contextlib.contextmanager
-def zookeeper() -> Iterator[int]:
-    """Run ZooKeeper, and yield its port."""
-    require("java", str(ZOOKEEPER))
-    with reserved_port() as port, tempfile.TemporaryDirectory() as folder:
-        config = Path(folder, "zoo.cfg")
-        config.write_text(
-            f"dataDir={folder}\nclientPortAddress=127.0.0.1\nclientPort={port}\n"
-            "admin.enableServer=false\n"
-        )
-        main = "org.apache.zookeeper.server.ZooKeeperServerMain"
-        with running(["java", "-cp", ZOOKEEPER, main, config]):
-            until(lambda: accepts(port))
-            yield port
 
 
 @contextlib.contextmanager
