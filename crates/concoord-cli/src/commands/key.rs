@@ -57,8 +57,13 @@ pub(crate) enum Command {
     ///
     /// The token opens one cluster, and each cluster that restores its backups. If no cluster on this host
     /// uses the key file, and there is no -b, the token opens each cluster that has the key.
+    /// If all replicas of a cluster in memory restart, they form a new cluster, which needs new tokens.
     Client(Box<NewToken>),
     /// Make a running cluster refuse all existing tokens with a name
+    ///
+    /// The command also succeeds for a name that no token has. Tokens that you create later are valid.
+    /// The cluster compares the times of the creation and the revocation, so keep your clocks
+    /// synchronized. A revoked token can still read the status of a witness.
     Revoke {
         /// The name that was given to `concoord key client`
         name: String,
@@ -70,6 +75,10 @@ pub(crate) enum Command {
     /// This command and `remove` need --key, since other clusters may share the default file.
     Rotate(ClusterOptions),
     /// Remove an old key from all replicas. The tokens that it has signed become invalid
+    ///
+    /// The key moves from your key file, FILE, to FILE.removed. A restore then refuses the backups that
+    /// the key has signed, but `concoord archive verify` still checks their signatures. So verify the
+    /// archive first, and then restore with --trust.
     Remove {
         /// The id of the key, as `concoord key list` prints it
         id: String,
@@ -84,6 +93,7 @@ pub(crate) enum Command {
   'hits.*'     all methods of the objects named hits
   'Lock/job-*' all locks whose names start with job-
   '.getvalue'  one method of the objects without a name, such as Counter(ADDRESS)
+  'user%2E42'  the objects named user.42; escape . / * and spaces as in a URL
 
 A CLASS without a module means your class with that name, or else the class of ConCoord. If two
 of your classes have the name, it means neither. A full name always means the same class:
@@ -93,12 +103,20 @@ pub(crate) struct NewToken {
     /// The name of the program, for quotas, revocation and the audit log
     name: String,
     /// Allow read-only methods and watches; may be repeated
+    ///
+    /// The program can also read an object's events, and see its timers without their arguments, and
+    /// who holds or waits for it. A list of objects has only the objects for whose methods the token
+    /// has a right. A search, or the events of a whole class, need one pattern that covers all objects
+    /// of the class. A search that returns attributes also needs --attributes.
     #[arg(long, value_name = "PATTERN")]
     read: Vec<Pattern>,
     /// Allow all public methods; may be repeated
     #[arg(long, value_name = "PATTERN")]
     call: Vec<Pattern>,
     /// Also allow __concoordinit__, removing objects, and reading their state and history; may be repeated
+    ///
+    /// The program also sees the arguments of recorded calls, and gets tracebacks over HTTP. With the
+    /// pattern `*`, it can change quotas, and sees upgrades and whole transactions in the history.
     #[arg(long, value_name = "PATTERN")]
     admin: Vec<Pattern>,
     /// With --read or --call, also allow attributes, properties, operators, generators and methods in C; may be repeated

@@ -23,13 +23,26 @@ pub(crate) struct Options {
     #[command(flatten)]
     cluster: ClusterOptions,
     /// Set how much the cluster may store, such as 20GiB
+    ///
+    /// Above this quota or the memory quota, the cluster refuses calls that create a Python object, a
+    /// counter or a bounded queue, and built-in methods that store a value. Above 1.25 times a quota,
+    /// it refuses all writes to Python objects, including `Schedule`, `RateLimiter` and the classes of
+    /// `concoord.threadingobject`. It never refuses reads, timers, removals, resets with arguments of
+    /// up to 256 bytes, or calls of existing counters and of built-in locks.
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     quota: Option<u64>,
     /// Set how much memory its data may take on each replica
+    ///
+    /// Built-in objects, objects of Rust classes and events count with their bytes, plus 550 bytes for
+    /// each item. A Python object counts only if its pickle exceeds 896 KiB, and then with 12 times
+    /// that size. If a replica has no data folder, the pickles of all objects count, too.
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     memory_quota: Option<u64>,
     /// Set how many bytes of events it keeps of hosted objects, and also of the others. It limits the
     /// list of built-in objects with readers, too: the objects that don't fit lose their readers
+    ///
+    /// A new cluster keeps 32MiB, and the minimum is 64KiB. An event counts as the size of its value
+    /// and of its object's name, plus 256 bytes. Events also count towards both quotas.
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     events: Option<u64>,
     /// Set the age at which events are dropped, such as 30d; 0 drops them only for space

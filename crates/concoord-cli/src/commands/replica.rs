@@ -99,7 +99,18 @@ pub(crate) struct Options {
     writetodisk: bool,
     /// Data folder; implies -w [default: ~/.local/state/concoord/PORT]
     ///
-    /// Clusters with other classes on the same port get the folders PORT-2, PORT-3 and so on.
+    /// Without this option or --in-memory, the replica looks among the default folders of its port:
+    /// PORT, PORT-2, PORT-3 and so on. It continues with the folder of the cluster at -b, or else with
+    /// the folder whose cluster has a class of -o. If several folders fit, the replica refuses to
+    /// start. If no folder fits, it takes a new one. Its first log lines say where its data is.
+    ///
+    /// Under sudo, the default folders are in root's home folder. A replica refuses to start empty if
+    /// the same address and classes have had another folder, as after a start with --data-dir or with
+    /// sudo. To start afresh with the same classes, stop all replicas and delete their folders.
+    ///
+    /// Without -w, two kinds of replicas take no new folder, and stay in memory: a replica that joins
+    /// a cluster in memory, and the replica of a new cluster whose only class is the built-in Counter,
+    /// unless it has --etcd. Such a cluster of counters refuses all other objects, and all upgrades.
     #[arg(long, value_name = "FOLDER")]
     data_dir: Option<PathBuf>,
     /// Keep the data only in memory, so that it is lost when all replicas stop
@@ -108,6 +119,13 @@ pub(crate) struct Options {
     #[command(flatten)]
     pub(crate) key: KeyOption,
     /// Append the audit log to this file, as JSON lines [default: the ordinary log]
+    ///
+    /// You can rotate the file at any time. The field `event` of a line is `connection_refused`,
+    /// `request_refused`, `connection_closed` (a token has become invalid), or `refusals_omitted` (a
+    /// count of refusals that were not logged). For a request, it is `admin`, `quota`, `revoke`,
+    /// `key_change`, `backup` (also an export or an SQL query), `code` (a download or an upgrade),
+    /// `reset` (also a removal or an erasure), `restore`, or `edit` (only a connection's first edit).
+    /// The events `members` and `keys` list the members, or the ids of the keys, after a change.
     #[arg(long, value_name = "FILE")]
     audit_log: Option<PathBuf>,
     /// Serve metrics to other hosts at this address, without authentication
@@ -154,11 +172,16 @@ pub(crate) struct Options {
     archive: ArchiveOptions,
     /// The space on the disk that new data may not take [default: 256MiB, or less on a small disk]
     ///
-    /// With 0, this disk never makes the cluster refuse data.
+    /// If no majority of the running replicas has this much free space, the cluster refuses new data.
+    /// Below two thirds of the margin, it also refuses all writes to Python objects. With 0, this disk
+    /// never makes the cluster refuse data.
     #[arg(long, value_parser = size, value_name = "SIZE")]
     disk_margin: Option<u64>,
     /// How much log may wait for a slow method or save before all writes wait [default: on disk,
     /// a third of the free disk, which is also the maximum]
+    ///
+    /// When the waiting writes finally run, their changes need disk space as well. On a small disk,
+    /// choose a tenth of the free space, and less if your calls store many small items.
     #[arg(long, value_parser = quota, value_name = "SIZE")]
     backlog_limit: Option<u64>,
     /// How much a new cluster may store [default: half of the free disk, or of the memory without a data folder]
@@ -217,12 +240,17 @@ pub(crate) struct Options {
     )]
     witness: bool,
     /// What proves, in a cluster of two replicas, that the other one is dead [default: process]
+    ///
+    /// With a false proof, both replicas can take writes, and the writes of one replica are lost
+    /// later. Three replicas, or two and a witness, need no proof.
     #[arg(long, value_enum, value_name = "PROOF")]
     peer_death: Option<PeerDeath>,
     /// Shell command that ends the other one of two replicas for certain, once it is silent
     ///
     /// After exit code 0, this replica continues alone. The command finds its target in
-    /// CONCOORD_PEER_ADDRESS, CONCOORD_PEER_IP, CONCOORD_PEER_PORT and CONCOORD_PEER_ID.
+    /// CONCOORD_PEER_ADDRESS, CONCOORD_PEER_IP, CONCOORD_PEER_PORT and CONCOORD_PEER_ID. If the command
+    /// exits with 0 while the other replica still runs, writes can be lost. Cutting the network of
+    /// that replica is not enough.
     #[arg(long, value_name = "COMMAND", value_parser = fence_command)]
     fence_cmd: Option<OsString>,
     /// How long that command may take [default: 30s]

@@ -25,6 +25,9 @@ pub(crate) struct DnsOptions {
     #[arg(short = 'n', long, value_name = "DOMAIN", value_parser = parse_domain)]
     domainname: Option<String>,
     /// Update the records of the domain in Amazon Route 53, instead of answering DNS queries
+    ///
+    /// Give each cluster its own domain. A test cluster with the domain and the AWS keys of
+    /// production would take over production's records.
     #[arg(short, long, requires = "domainname")]
     route53: bool,
     /// Id of the hosted zone in Route 53 [default: the public zone that contains the domain]
@@ -34,6 +37,9 @@ pub(crate) struct DnsOptions {
     #[arg(long, value_name = "DURATION", requires = "domainname", value_parser = ttl())]
     dns_ttl: Option<u32>,
     /// Address for DNS queries, or several separated by commas [default: the address of the replica]
+    ///
+    /// On a host with several addresses, list each one. With 0.0.0.0 or ::, a reply may leave from the
+    /// wrong address, and resolvers drop it.
     #[arg(
         long,
         value_name = "ADDRESS",

@@ -1,5 +1,5 @@
 //! The audit log: one line of JSON for each refusal, operator's request, and change of members or
-//! keys. `docs/security.md` lists the events.
+//! keys. The help of `concoord replica --audit-log` lists the events.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
