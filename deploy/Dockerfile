@@ -14,7 +14,7 @@ FROM python:3.15-slim-trixie
 RUN --mount=from=build,source=/wheels,target=/wheels pip install --no-cache-dir /wheels/*.whl
 RUN useradd --uid 1000 --create-home concoord && install -d -o concoord /data /keys /archive
 USER 1000
-# To host your class, copy it into this folder: append `COPY booking.py .` to this file.
+# To host your class, copy it into this folder: append `COPY invoices.py .` to this file.
 WORKDIR /app
 EXPOSE 14000
 ENTRYPOINT ["concoord"]

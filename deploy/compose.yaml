@@ -1,4 +1,4 @@
-# Three durable replicas on one Docker host. See docs/guide/compose.md.
+# Three durable replicas on one Docker host. See docs/guide/containers.md.
 name: concoord
 
 x-replica: &replica

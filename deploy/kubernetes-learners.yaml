@@ -1,5 +1,7 @@
 # Two learners for the cluster of kubernetes.yaml. They run read-only methods for the programs that
-# connect to `concoord:14000?reads=followers`. See docs/guide/kubernetes.md.
+# connect to `concoord:14000?reads=followers`. See docs/guide/containers.md.
+# Copy the image, the memory and the volume size from kubernetes.yaml, and roll out each new image to
+# both StatefulSets. The learners get the classes from the cluster, so they need no --objectname.
 # Their label differs from that of the voters, whose disruption budget and spread must not count them.
 apiVersion: v1
 kind: Service

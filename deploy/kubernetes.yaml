@@ -1,5 +1,5 @@
 # Three durable replicas. They need the secrets `concoord` and `concoord-archive`.
-# See docs/guide/kubernetes.md.
+# See docs/guide/containers.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -22,7 +22,8 @@ spec:
   replicas: 3
   # No replica is ready until the others run.
   podManagementPolicy: Parallel
-  # Before the next pod restarts, DNS caches must have the new address of the last one.
+  # Before the next pod restarts, DNS caches must have the new address of the last one. Until then,
+  # a restarted pod may log `lost contact` or `quorum lost`, while the other replicas serve calls.
   minReadySeconds: 30
   selector:
     matchLabels: {app.kubernetes.io/name: concoord}
@@ -93,7 +94,9 @@ spec:
             httpGet: {path: /readyz, port: concoord}
             periodSeconds: 2
           resources:
-            # A pod that uses more memory than it requests is evicted first.
+            # A pod that uses more memory than it requests is evicted first. A call that exceeds the
+            # limit kills the container, and is skipped after about three restarts of each replica.
+            # If the restarts continue, the data itself is too large, so raise the limit.
             requests: {cpu: 100m, memory: 1Gi}
             limits: {memory: 1Gi}
           securityContext:

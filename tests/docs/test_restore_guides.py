@@ -1,6 +1,6 @@
 """Runs the commands of the guides that grow a folder, restore a cluster, and replace a host.
 
-The commands of the guides to containers run without Docker or Kubernetes, on local replicas.
+The commands of the guide to containers run without Docker or Kubernetes, on local replicas.
 """
 
 from __future__ import annotations
@@ -31,8 +31,7 @@ pytestmark = [pytest.mark.pages, pytest.mark.cluster]
 
 PRODUCTION = "docs/guide/production.md"
 ARCHIVE = "docs/guide/archive.md"
-COMPOSE = "docs/guide/compose.md"
-KUBERNETES = "docs/guide/kubernetes.md"
+CONTAINERS = "docs/guide/containers.md"
 MEMBERS = "docs/guide/members.md"
 MONITOR = "docs/guide/monitor.md"
 
@@ -76,7 +75,7 @@ class Hosts(Cluster):
 
     def start_as_in_guide(self, *numbers: int) -> None:
         command = commands(PRODUCTION, "Start")[-1]
-        command = command.replace("shop.Product -o shop.Order", "shop.Cart").replace("-p 14000", "")
+        command = command.replace("invoices.Invoices", "shop.Cart").replace("-p 14000", "")
         command = command.replace("0.0.0.0:9400", "127.0.0.1:0")
         command = re.sub(r"\$(\w+)", lambda name: self.environment[name[1]], command)
         while len(self.replicas) <= max(numbers):
@@ -318,21 +317,22 @@ def test_commands_for_compose_list_the_replicas_and_restore_them(hosts: Hosts):
 
     hosts.start_as_in_guide(0, 1, 2)
     hosts.member_ids()
-    listed = run(commands(COMPOSE, "Start")[-1])
+    listed = run(commands(CONTAINERS, "Start the containers")[-1])
     assert [address in listed for address in hosts.addresses] == [True, True, True, False]
-    run(*commands(COMPOSE, "Connect"))
+    run(*commands(CONTAINERS, "Connect to the containers"))
     assert (hosts.folder / "web.token").stat().st_mode & 0o077 == 0
     hosts.shell("concoord call --class Cart --name bob show -b $CLUSTER --key web.token")
-    assert "already runs" in run(commands(COMPOSE, "Change Python or a package")[2])
+    upgrade = commands(CONTAINERS, "Update the containers")[2]
+    assert "already runs" in run(upgrade.replace("invoices.Invoices", "shop.Cart"))
 
     before = make_a_mistake(hosts)
-    (restore,) = commands(COMPOSE, "Restore a backup")
+    (restore,) = commands(CONTAINERS, "Restore the containers")
     run(restore.replace("--at 1h", before))
     assert hosts.call("show") == ["good"]
     assert '"bad"' in hosts.shell("concoord export --backup undo.snap")
 
     hosts.call("add", "bad")
-    _, loop, restore = commands(COMPOSE, "If the cluster no longer serves calls")
+    _, loop, restore = commands(CONTAINERS, "If the containers serve no calls")
     for n in range(3):
         hosts.stop(n)
     rebuild = re.fullmatch("for name in replica2 replica3; do (.*); done", loop)[1]
@@ -347,7 +347,7 @@ def test_commands_for_kubernetes_shrink_the_cluster_and_restore_it(hosts: Hosts)
     def run(command: str) -> str:
         return hosts.shell(in_container(hosts, command))
 
-    page = (ROOT / KUBERNETES).read_text()
+    page = (ROOT / CONTAINERS).read_text()
     show_key = re.search(r"\(umask 077; docker run .*", page)[0]
     hosts.shell(re.sub(r"docker run --rm \S+", "concoord", show_key))
     hosts.environment["CONCOORD_KEY_FILE"] = str(hosts.folder / "cluster.keys")
@@ -359,12 +359,12 @@ def test_commands_for_kubernetes_shrink_the_cluster_and_restore_it(hosts: Hosts)
     hosts.start_as_in_guide(3)
     assert len(hosts.ask_json("status")["members"]) == 4
     hosts.stop(3)
-    _, remove, _ = commands(KUBERNETES, "Add or remove replicas")
+    _, remove, _ = commands(CONTAINERS, "Operate the pods")
     run(re.sub(r"concoord-4\.\S+", hosts.addresses[3], remove))
     assert sorted(hosts.member_ids()) == hosts.addresses[:3]
 
     before = make_a_mistake(hosts)
-    (restore,) = commands(KUBERNETES, "Restore a backup")
+    (restore,) = commands(CONTAINERS, "Restore the pods")
     run(restore.replace("--at 1h", before))
     assert hosts.call("show") == ["good"]
     assert '"bad"' in hosts.shell("concoord export --backup undo.snap")
@@ -375,7 +375,7 @@ def test_commands_for_kubernetes_shrink_the_cluster_and_restore_it(hosts: Hosts)
         hosts.stop(n)
         shutil.rmtree(hosts.folder / str(n))
     (hosts.folder / "0").mkdir()
-    *_, restore, move, _ = commands(KUBERNETES, "If the cluster no longer serves calls")
+    *_, restore, move, _ = commands(CONTAINERS, "If the pods serve no calls")
     run(restore)
     run(move)
     hosts.start_as_in_guide(0)
