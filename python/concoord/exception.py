@@ -103,7 +103,8 @@ class ConcoordWarning(UserWarning):
 
     Remedy: Correct what the message names. To find such calls in tests, turn the warning into an
     exception with `warnings.simplefilter("error", ConcoordWarning)`. The option `-W error` alone
-    does not do that.
+    does not do that. For a call with asyncio or in a batch, the exception goes to
+    `sys.unraisablehook`. Warnings from timers appear only in the replicas' logs.
     """
 
 

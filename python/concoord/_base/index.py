@@ -38,7 +38,8 @@ def each(attribute: str, /) -> Each:
     ['brewing']
 
     Args:
-        attribute: The name of the attribute. Its collection may have up to 1,000 items.
+        attribute: The name of the attribute. Its collection may have up to 1,000 items. An object
+            with an empty collection has no entry.
 
     Returns:
         A value to pass to `Index` in place of the name of an attribute.
@@ -62,8 +63,22 @@ class Index:
     'ada'
 
     Declare an index in the body of a class, and search it with `Session.find` or `Session.one`. The
-    values of the indexed attributes are the key of an object. ConCoord updates the index when a
-    method of the object ends.
+    values of the indexed attributes are the key of an object. An attribute that is not set counts
+    as `None`. ConCoord updates the index when the outermost method of the object ends, and undoes a
+    call that leaves an invalid key. So in a class with an index, each write costs as much as an
+    atomic method. A subclass has its own copy of the index, and each copy finds only the objects of
+    its own class.
+
+    A key may take 1 KiB, and consists of these kinds of values: numbers except NaN, `str`, `bytes`,
+    members of enums, `date`, `datetime`, `time`, `timedelta`, `UUID`, and tuples of these. Values
+    sort as in Python, and members of a plain enum sort by name. A value whose kind differs from the
+    kinds of all stored keys raises `TypeError`, even in a search. An example is a time without a
+    zone among times with a zone.
+
+    A `datetime` with a zone counts as its moment in UTC. If the zone gets new rules for daylight
+    saving time, a stored key stays the same moment, so a search for its local time misses the key
+    until the object is written again. If the local time is what matters, index a `datetime` without
+    a zone, and the name of the zone.
     """
 
     def __init__(
@@ -88,12 +103,18 @@ class Index:
                 to a second object is undone, and raises `DuplicateError`.
             keep_none: Whether to index an object that has `None` in one of the attributes. By
                 default, only `None` in the first attribute leaves the object out, and a key with
-                `None` is never a duplicate. With `True`, `None` is a value like any other.
+                `None` is never a duplicate. With `True`, `None` is a value like any other. With
+                `False`, `None` in any attribute leaves the object out.
             references: A class, or its name, which makes the index a foreign key. The first
                 attribute must then be `None` or the name of an object of that class, the parent. A
-                call that names a missing parent is undone, and raises `BrokenReferenceError`.
+                call that names a missing parent is undone, and raises `BrokenReferenceError`. With
+                `concoord.each`, every item names a parent.
             on_remove: What happens when you remove a parent that has children. `"refuse"` refuses
-                the removal, and `"cascade"` removes the children, too.
+                the removal, and `"cascade"` removes the children, too. A cascade begins after the
+                call that removes the parent. It removes up to 250 descendants immediately, and the
+                rest in the background. Until it has ended, the name of the parent can't be used for
+                a new object. A child's hook `__concoord_removing__` runs when the parent is already
+                gone, and can't prevent the removal.
 
         Raises:
             ValueError: A name is invalid, two attributes use `each`, or `"cascade"` lacks

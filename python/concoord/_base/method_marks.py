@@ -29,8 +29,9 @@ def readonly(method: F) -> F:
     7
 
     A call of a read-only method is faster than other calls, because the replicas don't write it to
-    their log. The call creates no object, and the right `--read` is enough for it. For a property,
-    put the decorator below `@property`.
+    their log. The right `--read` is enough for the call. The call creates no object: for a missing
+    object, the method runs on a temporary instance, if the constructor needs no arguments. For a
+    property, put the decorator below `@property`.
 
     If a read-only method changes its object nevertheless, the copies on the replicas diverge. A
     `Cluster` of `concoord.testing` detects that mistake: the call raises `NonDeterministicError`.

@@ -102,8 +102,9 @@ class AwaitedProxy(BaseObjectProxy, Generic[T_co]):
     >>> asyncio.run(main())
     50
 
-    Python can't await `len`, `in`, `bool` or an assignment. Name the operator instead, as in
-    `await cart.__setitem__(0, "tea")`.
+    Python can't await `len`, `in`, `bool` or an assignment. Name the operator instead, as in `await
+    cart.__setitem__(0, "tea")`. Your class must have that method. Type checkers don't know the
+    methods of this proxy, so use `aio.call` for a fully checked call.
     """
 
     __slots__ = ()

@@ -110,8 +110,14 @@ def remove(
     False
 
     Calls that wait at the object raise `ObjectRemovedError`. The proxy stays usable, and behaves as
-    if the object had never been created. If the object's hook `__concoord_removing__` raises an
-    exception, the object stays, and `remove` raises that exception.
+    if the object had never been created.
+
+    If the class has the hook `__concoord_removing__(self)`, the hook runs first. If the hook raises
+    an exception, the object stays, and `remove` raises that exception. Put `concoord.atomic` on the
+    hook itself if it changes other objects. The hook also runs before a client resets the object
+    with `__concoordinit__`. It does not run if you remove the whole class, or if one of the
+    object's own methods is still running. In that last case, the object is removed when its method
+    ends.
 
     `erase` and `wait` also work for an object that was removed earlier. Neither option works in a
     method, a transaction or a batch.
@@ -122,7 +128,7 @@ def remove(
         erase: Whether to delete the events and the history of the object, too. You can't undo an
             erasure.
         wait: Whether to return only after an index with `on_remove="cascade"` has removed all
-            descendants of the object.
+            descendants of the object. The session's timeout does not limit this wait.
         force: Whether to remove the object even if its hook fails or can't run. The hook can still
             refuse with `RefusedError`. A method can't use this option.
 

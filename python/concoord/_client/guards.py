@@ -28,6 +28,11 @@ def guarded_by(proxy: T, holder: object, token: int | None = None) -> T:
     The replicas check the lock when they run a call. So a delayed call of a former holder can't
     take effect: that call raises `FenceError`.
 
+    A copy of a guarded proxy, even a pickled copy, keeps the fencing token. A second `guarded_by`
+    replaces the first. If you guard one lock by another, you can still release the inner lock after
+    you have lost the outer lock. `guarded_by(lock, lock, token).release()` releases the acquisition
+    that has this token.
+
     Args:
         proxy: The proxy to guard. Unlike `Proxy.guarded_by`, this function takes every kind of
             proxy, including a result of `Session.get`.

@@ -43,6 +43,10 @@ class Holder(BaseHolder, Proxy):
 
     Locks and permits belong to the session. When the session ends, the cluster releases them. The
     caller then gets `LockLost` at its next call of the proxy, and at the end of its `with` block.
+
+    The holder of a lock is one thread, green thread or asyncio task, not the whole program. A
+    forked child does not hold the locks of its parent. If `acquire` is interrupted or cancelled,
+    you don't hold the lock, even if the cluster granted it at that moment.
     """
 
     __slots__ = HOLDER_SLOTS

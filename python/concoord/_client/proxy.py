@@ -209,12 +209,19 @@ class Proxy(BaseProxy):
         ('deposit', (50,), {})
 
         The iterator waits for the next change. For a built-in object, the form of a change depends
-        on the class. For your own classes, a change is a call that may have changed the object:
-        `(method, args, kwargs)`. Timers and hooks send nothing.
+        on the class. For your own classes, a change is a call that may have changed the object,
+        even if the call has failed: `(method, args, kwargs)`. The arguments are empty, unless the
+        method has `concoord.recorded` and the program has the right `--admin`. A transaction
+        appears as the method `__concoordtransaction__`. Timers and hooks send nothing.
+
+        Prefer `concoord.events`, because a watch adds entries to the cluster's log, and ends with
+        its session. A session may have 1,000 watches.
 
         Raises:
             TypeError: The class sends no changes, as is the case for `Lock`.
-            WatchLostError: The iterator has missed changes.
+            WatchLostError: The iterator has fallen behind by 16,384 changes or 4 MiB, or has
+                otherwise missed changes. For your own classes, each attempt to remove the object
+                raises this error, too.
         """
         client = class_identity.hosted(self._client)
         changes = _changes(client.called_by(next(_WATCHERS)), self._class)
@@ -386,7 +393,12 @@ def proxy_for(cls: type[T]) -> ProxyType[T]:
     50
 
     Unlike a result of `Session.get`, such a proxy can connect by itself, and has only the methods
-    of the object, not its attributes. `with` and `concoord.close` close the proxy.
+    of the object, not its attributes. `with` and `concoord.close` close the proxy. A method that
+    returns `self` does not give you the proxy back, so don't chain calls.
+
+    For exact types, the command `concoord object` writes the source of such a class, with a stub.
+    The written module imports none of your modules, so import the classes of results and exceptions
+    yourself.
 
     Args:
         cls: One of your classes.

@@ -74,7 +74,7 @@ class Session:
     Any number of threads and proxies may share a session. A session keeps itself alive in the
     background, and the program's locks belong to the session. The cluster releases these locks when
     you close the session, or when the cluster has not heard from the program for the session
-    timeout, which is ten seconds by default.
+    timeout, which is ten seconds by default. The next call then opens a new session by itself.
     """
 
     __slots__ = ("_client",)
@@ -196,8 +196,20 @@ class Session:
         >>> alice.balance
         50
 
-        The proxy sends each method call to the replicas, and returns a copy of the result. An
-        attribute is a copy, too, so change an object only through its methods.
+        The proxy sends each method call to the replicas, and returns a copy of the result. It also
+        forwards attributes, properties, loops, operators, `str` and `bool`. `==`, `hash` and `repr`
+        use only the class and the name of the object, and make no call. If a method returns `self`,
+        the caller gets the proxy. The proxy does not reach other names that begin with an
+        underscore, methods with `async def`, or the `with` statement of your class.
+
+        Change an object only through its methods. An attribute or an item is a copy that refuses
+        changes with a `TypeError`, and `copy.deepcopy` returns a value that you may change. The
+        copy can't refuse `heapq.heappush`, or a change of an instance that is written in C or
+        defines its own pickling, such as a `DataFrame`. Such a change is lost without an error.
+
+        For anything other than a method, a token needs the right `--attributes`. It also needs
+        `--read` for a stored attribute, and `--call` for a property or an operator that lacks
+        `concoord.readonly`.
 
         Without further arguments, `get` makes no call. The first call that may change the object
         creates the object. With further arguments, `get` creates the object now, unless the object
@@ -209,8 +221,8 @@ class Session:
         Args:
             cls: One of your classes, or a class of ConCoord such as `Lock` or `Schedule`. A class
                 of ConCoord gets its proxy from `concoord.proxy`.
-            name: The name of the object, which is `""` by default. An int or a UUID stands for its
-                text. You may also pass the name as a keyword.
+            name: The name of the object, of up to 1,024 bytes. It is `""` by default. An int or a
+                UUID stands for its text. You may also pass the name as a keyword.
             **arguments: The arguments of the constructor. After a positional name, the keyword
                 `name` goes to the constructor, too, as in `db.get(User, 1, name="Ada")`.
 
@@ -339,6 +351,13 @@ class Session:
         With a `limit` of at most 1,000, all rows are from one moment, if they fit into 4 MiB. With
         `fields`, their objects must also fit into 2 MiB.
 
+        A search without `call` and `fields` loads no object. A condition in `where` is cheap if the
+        searched index also has the attributes for which the condition gives no value, and neither
+        index uses `concoord.each` for them. Otherwise the replica first visits all keys that match
+        the condition.
+
+        A token needs the right `--read` for the whole class, and with `fields` also `--attributes`.
+
         Args:
             index: An `Index`, its dotted name such as `"shop.Order.by_customer"`, or a class.
             *values: The values that the first attributes of the index must have. Each value may be
@@ -347,24 +366,26 @@ class Session:
                 another index of the class and values for that index, which must find the object,
                 too.
             start: The next attribute must be at least this value.
-            stop: The next attribute must be less than this value.
+            stop: The next attribute must be less than this value. `None` lies in no range.
             prefix: The next attribute must be a string that starts with this text.
             reverse: Whether the greatest key comes first.
             offset: Skip this many rows, at most 200,000.
             limit: Return at most this many rows.
-            after: Continue after the row that has this `cursor`.
+            after: Continue after the row that has this `cursor`, even if its object is gone.
             call: The name of a read-only method. The method runs on each object, and gives the
                 `result` of its row.
             args: The arguments of that method.
-            fields: Paths of stored values, such as `["customer", "data.cents"]`, or `True` for all
-                public attributes. Each row gets copies of these values.
+            fields: Up to 100 paths of public values, such as `["customer", "data.cents"]`, or
+                `True` for all public attributes except a `SortedDict`. Each row gets copies of
+                these values. For a property, use `call` instead.
 
         Returns:
             A `Rows`, for `for` or `async for`. Each item is a `Row`, or with `fields` a
             `FieldsRow`.
 
         Raises:
-            TypeError: An option is unknown, or a value has a type that no index can store.
+            TypeError: An option is unknown, or a value has a type that no index can store. Or a
+                path in `fields` names a property, or leads to a value that can't be sent.
             TooLargeError: The search has more than 10,000 combinations of `any_of` values, or one
                 request would visit more than 250,000 keys.
         """
@@ -569,7 +590,27 @@ class Session:
         Each call that this thread or asyncio task makes in the block joins the transaction. The
         call returns only a placeholder, because nothing is sent before the end of the block. If a
         call raises an exception, all calls are undone, and the end of the block raises that
-        exception.
+        exception. If your own code in the block raises, no call is sent. Even after a timeout,
+        either all calls have run or none has.
+
+        The calls of other threads and tasks don't join. So begin the block in the function that
+        makes the calls, and not, for example, in a dependency of FastAPI. `concoord.create`,
+        `concoord.remove` and `concoord.fields` do join. A method that makes its caller wait fails
+        the transaction.
+
+        Instead of your own objects, a transaction can change the built-in objects `Map`, `Counter`,
+        `AtomicLong` and `AtomicReference`. To make it depend on a value that you have read before
+        the block, call `compare_and_set` in the block. If the value has changed meanwhile, the
+        transaction fails with `ConflictError`:
+
+        >>> from concoord.proxy import Counter, Map
+        >>> stock, orders = db.get(Counter, "stock", value=3), db.get(Map, "orders")
+        >>> left = stock.get()
+        >>> with db.transaction():
+        ...     _ = stock.compare_and_set(left, left - 1)
+        ...     _ = orders.put("order-17", "carol")
+        >>> stock.get()
+        2
 
         Returns:
             A `Transaction`, for `with` or `async with`.
@@ -578,7 +619,7 @@ class Session:
             TransactionError: The block uses a placeholder, or makes a call that can't join, such as
                 the read of an attribute, a search or a call through another session.
             TooLargeError: The transaction has more than 1,000 calls, or more than 4 MiB of
-                arguments.
+                arguments or of results.
         """
         return Transaction(self._client)
 
@@ -599,6 +640,16 @@ class Session:
         A batch is not atomic: a call that raises an exception stops no other call. The end of the
         block waits for all calls, and then raises the first exception. If your code in the block
         raises, the calls that were already sent stay in effect, and the other calls are dropped.
+
+        After a timeout or the loss of the session, the batch sends no further calls. The class of
+        each exception in `results` says whether that call may have run. After Ctrl-C or a
+        cancellation, up to 384 calls beyond those in `results` may have run. The timeout of a call
+        includes the time of the calls that are under way before it. So if each method takes more
+        than a tenth of a second, give the session a longer `timeout`.
+
+        To create objects in a batch, use `concoord.create`. After a `Session.get` with arguments,
+        the next call of that proxy waits for the creation, which makes the loop as slow as without
+        a batch.
 
         Returns:
             A `Batch`, for `with` or `async with`.

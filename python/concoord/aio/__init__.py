@@ -14,6 +14,10 @@ Each built-in class has a proxy class of the same name in `concoord.aio`, as hav
 Each asyncio task is a separate caller: a lock that one task has acquired is not held by another
 task. If a task is cancelled during a call, the client cancels the call. If the call has already
 acquired a lock or taken an item, the client undoes that.
+
+The client sends the calls from one turn of the event loop together, so `asyncio.gather` is
+efficient. Register signal handlers with `loop.add_signal_handler`. If a handler from
+`signal.signal` raises, asyncio can lose the result of a call.
 """
 
 from __future__ import annotations

@@ -85,14 +85,22 @@ def atomic(method: F) -> F:
     removed, no timer was set or cancelled, no call was woken, and no event was published. An atomic
     method can use other objects through `concoord.get`.
 
+    If your method calls an atomic method and catches its exception, only the changes of that inner
+    method are undone. Lists, dicts, sets and instances are restored in place. A value that defines
+    its own pickling, such as a numpy array, is replaced by a copy, so read it from `self` again. In
+    a constructor, catching the exception of an atomic method of `self` undoes no change of `self`.
+
     Each atomic call first records the state of its object, so the cost of the call grows with the
-    size of the object.
+    size of the object. In an atomic class, that also holds for a public method that you call
+    through `self`. So begin the names of helper methods with `_`. An object that can't be pickled
+    refuses all atomic calls.
 
     Args:
         method: A class, or a single method. On a class, the decorator marks each public method that
             is not read-only, and each method that a timer calls. That includes inherited methods,
             and the methods of subclasses. Constructors, migrations and hooks such as
-            `__concoord_removing__` stay as they are.
+            `__concoord_removing__` stay as they are. A property or an operator is atomic when a
+            client or another object calls it.
     """
     if isinstance(method, type):
         setattr(method, ATOMIC_CLASS, True)
@@ -168,8 +176,13 @@ def get(
     may call only read-only methods. Arguments and results are copies. The first call that may
     change the other object creates that object.
 
+    Calls may nest 32 deep, and may form a cycle. One call of a client may use 10,000 objects. A
+    token's rights are checked only for the client's own call.
+
     Args:
-        cls: One of the classes that the folder or the cluster hosts.
+        cls: The exact class of the object, which the folder or the cluster must host. If your class
+            lists other classes in its attribute `__concoord_needs__`, they are hosted together with
+            your class.
         name: The name of the object, which is `""` by default. An int or a UUID stands for its
             text. You may also pass the name as a keyword.
         *extra: Not allowed. Pass the arguments of the constructor as keywords.
@@ -181,8 +194,8 @@ def get(
         A proxy of the object.
 
     Raises:
-        RuntimeError: The caller is neither an atomic nor a read-only method. Outside of methods,
-            use `Session.get`.
+        RuntimeError: The caller is neither an atomic nor a read-only method, and no such method has
+            called it. Outside of methods, use `Session.get`.
     """
     # These errors are those of Python for `get(cls, name="", **arguments)`, as logged calls expect.
     if extra:

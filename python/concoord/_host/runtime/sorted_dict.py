@@ -87,14 +87,24 @@ class SortedDict(MutableMapping[K, V]):
     As an attribute of a stored object, a `SortedDict` stores each item separately. So a call costs
     only the items that it touches. Anywhere else, the items are in memory.
 
-    Keys are strings, bytes, numbers, dates, times, UUIDs, members of enums, or tuples of these.
+    Keys are strings, bytes, numbers, dates, times, UUIDs, members of enums, or tuples of these,
+    with the same rules as for an `Index`. If a time zone gets new rules, a lookup by local time
+    misses the key until you store the key again. You may change the mapping while you loop over it.
 
     A method can change a value in place, as in `self.messages[7].seen = True`. The change is saved
     when the outermost method of the object ends. After that, a reference to the value is only a
     copy.
 
     One call may read, assign and delete items 100,000 times, and then raises `TooLargeError`. A
-    `SortedDict` can't be an argument or a result of a call.
+    `SortedDict` can't be an argument, a result, an event, a class attribute, a base class, or part
+    of an item of another `SortedDict`.
+
+    A migration of the object can't read the items. To convert them in an upgrade, give your class
+    the static method `__concoord_migrate_item__(attribute, key, value)`, where `attribute` is the
+    path that the mapping had before the upgrade, such as `"messages"`. The method either changes
+    the value in place or returns a new value. Later upgrades call the method again, so it must
+    recognize the values that it has already converted. To turn a `dict` into a `SortedDict`, write
+    `self.notes = concoord.SortedDict(self.notes)` in a migration.
     """
 
     __slots__ = ("_place",)
