@@ -4,6 +4,7 @@ Options follow a `?`:
 
 - `timeout`: how long a call may take (`30s`)
 - `connect_timeout`: how long `start` waits for the cluster (`5s`)
+- `key`: the file with the token
 - `dns`: the DNS server to ask if the URL contains a domain name instead of addresses
 """
 

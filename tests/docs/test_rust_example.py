@@ -92,7 +92,5 @@ def test_python_of_the_guide_prints_what_its_comments_show(shop: Shop) -> None:
 
 def test_rust_of_the_guide_is_that_of_the_example() -> None:
     source = (ROOT / "examples/cart/src/main.rs").read_text()
-    lines = "\n".join(line.strip() for line in source.splitlines())
-    assert len(blocks(GUIDE, "rust")) >= 3
-    for block in blocks(GUIDE, "rust"):
-        assert "\n".join(line.strip() for line in block.strip().splitlines()) in lines
+    _comment, _, code = source.partition("\n\n")
+    assert "\n".join(blocks(GUIDE, "rust")) == code

@@ -90,7 +90,7 @@ def test_watch_over_json_gets_what_python_puts(dev):
 
 @pytest.mark.pages
 def test_example_of_the_guide_runs(dev):
-    [example] = blocks("docs/guide/etcd.md", "python")
+    example, _ = blocks("docs/guide/etcd.md", "python")
     names = {}
     exec(example.replace("127.0.0.1:14000", dev.bootstrap), names)
     with contextlib.closing(names["db"]):

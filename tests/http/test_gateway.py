@@ -43,20 +43,20 @@ def waiters(api: Api, object_path: str) -> int:
 @pytest.mark.pages
 def test_examples_of_the_guide_print_what_it_shows(dev: Dev) -> None:
     require("curl", "jq")
-    examples = blocks("docs/guide/http.md", "console") + blocks("docs/reference/http.md", "console")
-    lines = "".join(examples).splitlines()
+    lines = "".join(blocks("docs/guide/http.md", "console")).splitlines()
     script = "\n".join(line[2:] for line in lines if line.startswith("$ "))
     expected = "\n".join(line for line in lines if line and not line.startswith("$ "))
-    script = script.replace("http://127.0.0.1:8140", dev.url)
+    # The last command reads events until its time is up, which is the exit code 28 of curl.
+    script = script.replace("http://127.0.0.1:8140", dev.url) + " || test $? = 28"
     environment = {**os.environ, "TOKEN": dev.token}
     output = subprocess.check_output(["bash", "-c", script], env=environment, text=True)
-    assert re.sub(r'(?<="step":)\d+', "…", output).replace("\n\n", "\n").strip() == expected
+    assert output.replace("\n\n", "\n").strip() == expected
 
 
-def test_reference_lists_each_problem() -> None:
+def test_openapi_document_lists_each_problem() -> None:
     source = (ROOT / "crates/concoord-gateway/src/problem.rs").read_text()
-    page = (ROOT / "docs/reference/http.md").read_text()
-    assert re.findall(r'\((\d+), "(\S+)"', source) == re.findall(r"\| (\d+) \| `(\S+)`", page) != []
+    document = (ROOT / "crates/concoord-gateway/src/openapi.json").read_text()
+    assert re.findall(r'\((\d+), "(\S+)"', source) == re.findall(r"- (\d+) `(\S+)`", document) != []
 
 
 def test_call_with_a_key_runs_once_at_two_gateways_at_the_same_time(dev: Dev) -> None:

@@ -13,7 +13,7 @@
 //!
 //! Idempotency keys are part of the replicated state, so a request may be repeated at any gateway.
 //! Only sessions belong to one gateway.
-//! `docs/reference/http.md` describes the API.
+//! `openapi.json` describes the API, and `docs/guide/http.md` is the users' page.
 
 mod body;
 mod budget;

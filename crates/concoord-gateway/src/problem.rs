@@ -1,4 +1,4 @@
-//! Errors as problem details (RFC 9457). `docs/reference/http.md` lists them.
+//! Errors as problem details (RFC 9457). The schema `Problem` in `openapi.json` lists them.
 
 use std::fmt::Display;
 

@@ -9,7 +9,7 @@ from clients import Grpc
 SEEDS = range(int(os.environ.get("ETCD_SEEDS", "3")))
 
 # The intended differences that these tests meet. The comparisons name them where they allow for
-# them, and `test_differences.py` shows our side. docs/reference/etcd.md lists them.
+# them, and `test_differences.py` shows our side. docs/design/access.md has further ones.
 DIFFERENCES = {
     "ids": "Headers have other ids of the cluster and the member, and another term.",
     "grouping": "Events are grouped into other responses. Only `fragment` splits a revision.",
