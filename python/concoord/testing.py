@@ -6,7 +6,7 @@ replicas, which a test can kill, pause and partition.
 With pytest, the fixture `concoord_cluster` is a `Cluster` of three replicas with the built-in
 classes. The fixture `concoord_cluster_of` is a function that starts a cluster for your own classes,
 as in `concoord_cluster_of(Account, durable=True)`. Both fixtures stop their clusters at the end of
-the test.
+the test. `pytest -p no:concoord` turns the fixtures off.
 """
 
 from __future__ import annotations
@@ -218,6 +218,11 @@ class Cluster:
     The start also runs `concoord check` on your classes. If a finding means that a value would be
     lost or stale, the replicas refuse the class, and the start fails. Other findings raise no
     exception and no warning. They appear in the summary of pytest, or else on standard error.
+
+    In a cluster from `concoord_cluster_of`, one of several replicas exposes classes that keep state
+    outside of their objects, for example in a global variable. That replica caches no objects, and
+    now and then restarts the Python process that runs your methods. It thereby loses the outside
+    state, and the summary of pytest names the objects whose copies have differed.
     """
 
     def __init__(

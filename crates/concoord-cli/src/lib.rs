@@ -170,7 +170,18 @@ enum Command {
     Check(check::Options),
     /// Add, rename or remove classes, or switch a running cluster to their new version
     ///
-    /// The command needs the cluster key. Repeating it changes nothing.
+    /// The command needs the cluster key, a running majority, and the same Python and packages as the
+    /// replicas. Repeating it changes nothing. Each host needs memory for a second Python process, and
+    /// disk space for a second copy of the migrated objects. Built-in objects never pause.
+    ///
+    /// The cluster stores the Python files that your classes import, if they lie below the current folder
+    /// or below the folder in which the class was found. They may take 1 MiB, and must import within a
+    /// minute. Data files are not stored. All other modules must be the same on all hosts. The replicas
+    /// don't compare a package that only `importlib` loads, so import it at the top of your file.
+    ///
+    /// The new code must have the method of each pending timer. If a method stops being read-only, a
+    /// call that a token with only --read has sent just before the upgrade may still run the new method.
+    /// To rule that out, give the method a new name.
     Upgrade(upgrade::Options),
     /// Back up a cluster, restore a backup, or show what it contains
     #[command(subcommand)]

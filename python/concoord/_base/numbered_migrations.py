@@ -31,8 +31,41 @@ def migration(number: int) -> Callable[[F], F]:
     ...         self.cents = round(self.dollars * 100)
     ...         del self.dollars
 
-    Clients can't call a migration. A new object needs no migration, so it counts as having run all
-    migrations of its class.
+    Each object remembers a number, and runs only the migrations above that number. A new object
+    starts with the highest number of its class and its bases. Give a new migration a higher number
+    than all that have run, even if a rollback has removed them. You may delete old migrations, but
+    the one with the highest number must stay. If you edit a migration that has run, the upgrade
+    warns. If you change both its body and its name, the upgrade is refused. Clients can't call a
+    migration.
+
+    An upgrade takes a copy of each object through three steps:
+
+    1. The method `__concoord_migrate__(self)` runs, if the class has it. Unlike a migration, this
+       method runs in every upgrade that changes a statement of your code.
+    2. The object's outstanding migrations run.
+    3. The object gets each missing attribute that `__init__` always sets to a constant. Constants
+       are literals, members of enums, and names of numbers or strings. So are containers, `Decimal`
+       and the classes of `datetime`, if their arguments are constant.
+
+    The upgrade fails if an object then lacks an attribute that `__init__` sets, has another type of
+    container there, or has only the old name of an attribute that may have been renamed.
+
+    A migration must be deterministic, which the upgrade doesn't verify. `time.time()` returns the
+    time at which the upgrade began. A migration may use `concoord.call_later` and
+    `concoord.call_when_lost`, but not `concoord.wake`.
+
+    A migration must also update the instances of data classes that the object contains:
+
+    - A mutable instance without slots still has a removed field. Read the field, and then `del` it.
+      Any other instance that has lost a field, and a removed member of an enum, appears as a
+      stand-in with the old fields. Replace the stand-in with a new instance.
+    - A frozen instance gets the defaults of new fields before the migration runs, and a mutable
+      instance gets them afterwards. To test for a field, write `"cents" in vars(item)`.
+    - The aliases of a pydantic model, and its validators of the mode `before`, fill only the fields
+      that the migration leaves unset. Such a validator must `pop` the old field from its input.
+    - If instances serve as keys of a dict or as items of a set, each new field needs a default, and
+      different instances must stay different.
+    - A class with `__setstate__` or `__reduce__` must convert its old values itself.
 
     Args:
         number: The number of the migration, from 1. Migrations run in the order of their numbers.

@@ -46,21 +46,51 @@ def open(  # noqa: A001 - as in `gzip` and `shelve`
     ...     db.get(Account, "alice").deposit(50)
     50
 
-    For a folder, `open` starts one replica, which is the process that stores your objects and runs
-    their methods. Programs that open the same folder share that replica. The replica exits after
-    the last program has closed the folder.
-
     For a cluster, pass its addresses. `open` then installs no code, and the session connects at its
     first call:
 
     >>> db = concoord.open("127.0.0.1:14000")
 
+    For a folder, `open` starts one replica, which imports your classes from their files. So define
+    the classes in a module, and not in a notebook. If a script defines a class and opens the
+    folder, put the rest of the script under `if __name__ == "__main__":`. The replica keeps its key
+    in `~/.config/concoord/keys`, or below `XDG_CONFIG_HOME` if you set that variable.
+
+    **Sharing.** Several programs and their forked children can open one folder, if one user runs
+    them on one host. They share one replica, and restart it if it dies. Each call still takes
+    effect once. One of the programs shows the output of methods, and the prompt of a
+    `breakpoint()`. A crash may undo the changes that you make at that prompt.
+
+    **Closing.** A folder stays open until each program has ended, or has closed its sessions. A
+    timer that becomes due while the folder is closed fires at the next opening. ConCoord may close
+    a session that your program no longer refers to, so keep a reference while an object watches
+    that session with `call_when_lost`.
+
+    **Close a folder before you move, copy, replace or delete it.** Copying files over an open
+    folder damages the data without an error.
+
+    **Changed code.** `open` installs your changed files, as `concoord upgrade --keep-missing` does.
+    If the upgrade fails or is interrupted, the folder stays unchanged. To undo an edit, put your
+    old files back, because `open` would reverse a `concoord upgrade --rollback`. `open` never goes
+    back to a replaced version that lacks a unique index or a reference. If you move a class to
+    another module, import it in the old module, or run `concoord upgrade --rename`.
+
+    `open` also converts the objects if the minor version of Python or of an imported package has
+    changed, or if a patch release has changed the fields of a class. That needs neither the old
+    Python nor the old packages. Before `open` migrates or converts objects, it saves a backup for
+    `concoord restore` in the subfolder `concoord-open`. The folder keeps the last three backups of
+    each kind.
+
     Args:
         place: A folder or addresses. A `Path`, or a string that begins with `.`, `/` or `~`, is a
             folder, and is created if necessary. Any other string has the addresses of replicas,
-            such as `"db1:14000,db2:14000,db3:14000"`.
-        *classes: The classes whose objects the folder stores. A module stands for its public
-            classes. Each folder also has the classes `Jobs`, `Schedule` and `RateLimiter`.
+            such as `"db1:14000,db2:14000,db3:14000"`. Addresses may end with an option such as
+            `?reads=followers`, but a folder takes no options.
+        *classes: The classes whose objects the folder stores. A module stands for the classes in
+            its `__all__`, or else for the public classes that it defines. Exceptions, enums,
+            abstract classes and protocols are skipped. So are dataclasses and models, unless they
+            are atomic or declare an index. Each folder also has the classes `Jobs`, `Schedule` and
+            `RateLimiter`.
         timeout: The longest wait for the reply to a call, as a `Duration`. The default is 60
             seconds. If a program opens a folder and runs in a terminal, the default is no limit,
             because a call may wait at a breakpoint.

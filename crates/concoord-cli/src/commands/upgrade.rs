@@ -70,6 +70,9 @@ pub(crate) struct Options {
     classes: Vec<String>,
     /// Give a hosted class, or one of values or exceptions, a new name or module. Its old name stays valid.
     /// `old.*=new.*` moves all values and exceptions of a module
+    ///
+    /// Clients with the old code keep working, so upgrade the cluster first. Values in built-in objects,
+    /// jobs and events keep the old name of their class.
     #[arg(long, value_name = "OLD=NEW", value_parser = old_and_new)]
     rename: Vec<(String, String)>,
     /// Remove a class that has no objects, or give up a former name
@@ -82,9 +85,12 @@ pub(crate) struct Options {
     ///
     /// A class whose file is missing runs from its stored source. Any other is removed if it has no
     /// objects. Otherwise its objects are kept, and can't be used until the class returns.
+    /// Meanwhile its timers wait, and no object of a class to which it refers can be removed.
     #[arg(long, requires = "classes")]
     keep_missing: bool,
     /// Drop the stored fields and attributes that the new code lacks, if they would stop the upgrade
+    ///
+    /// The fields are deleted before any migration runs. For a folder, the command first saves a backup.
     #[arg(long, requires = "classes")]
     drop_values: bool,
     #[command(flatten)]
@@ -100,16 +106,23 @@ pub(crate) struct Options {
     /// Wait until most voters have this Python and these packages, and then switch to them
     ///
     /// Run the command in the new environment, during a rolling update of replicas that have
-    /// --await-upgrade.
+    /// --await-upgrade. With one or two voters, update all of them first. With five, three updated
+    /// voters are enough. The command also installs the local files of your classes. No rollback can undo
+    /// the switch: to go back, update the hosts to the old environment in the same way.
     #[arg(long, conflicts_with_all = ["rename", "removal", "dry_run"])]
     wait: bool,
     /// Before a migration, save a backup in this folder
     ///
-    /// An upgrade that replicas await always saves one, by default in ./concoord-backups.
+    /// An upgrade that replicas await always saves one, by default in ./concoord-backups, where
+    /// the last three are kept.
     #[arg(long, value_name = "FOLDER")]
     backups: Option<PathBuf>,
 
     /// Return to the code before the last upgrade
+    ///
+    /// A rollback reverses no migration. It gives renamed classes their old names, removes added classes,
+    /// and drops added fields that still have their defaults. No rollback is possible if objects lack
+    /// something that the earlier code requires, or contain an instance of a class that it lacks.
     #[arg(long, conflicts_with_all = ["classes", "rename", "packages", "tasks", "keep_missing", "drop_values"])]
     rollback: bool,
 
@@ -129,6 +142,7 @@ pub(crate) struct Options {
     /// This is for a folder that was not closed normally, and for a cluster in which no replica has the
     /// former Python and packages any more. The calls may compute other results than their clients got.
     /// The command keeps a copy of a folder, or a backup of a cluster's last checkpoint.
+    /// It ignores a voter that gives no answer, so first look for such a voter in `concoord status`.
     #[arg(long, conflicts_with_all = [
         "classes", "rename", "removal", "packages", "dry_run", "rehearse", "tasks", "timeout", "json"
     ])]
@@ -143,9 +157,18 @@ pub(crate) struct Options {
     #[arg(long, value_parser = seconds, value_name = "DURATION", default_value = "20s")]
     timeout: Duration,
     /// The Python whose version and packages the cluster is to use
+    ///
+    /// With two environments on each host, all replicas run methods throughout a change of Python or
+    /// packages. Restart the replicas one at a time with `--python OLD --python NEW`. Then run
+    /// `concoord upgrade CLASS --python NEW`. Once all replicas have caught up, restart them one at a time
+    /// with only the new Python.
     #[arg(long)]
     python: Option<PathBuf>,
     /// Which releases of its Python packages the cluster accepts from now on [default: as before]
+    ///
+    /// Even with `patch`, these versions must match exactly: 0.0.x, years, pre-releases, and versions that
+    /// differ in their epoch or local label. A patch release is also refused if it imports a new package, or
+    /// changes the fields of a class. Return to `exact` before you install such a release by an upgrade.
     #[arg(long, value_parser = package_rule(), value_name = "RULE")]
     packages: Option<PackageRule>,
     /// Print JSON
