@@ -27,8 +27,15 @@ pub(crate) struct Options {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// List the methods that are blocked, or have hung or crashed lately
+    ///
+    /// After a timeout, a method gets a time limit of 2s, or of four times its longest finished run.
+    /// After three skipped calls, the method is blocked for 30s. Each further skipped call doubles
+    /// that time, up to 16m. These penalties end with an upgrade, or after 10m without a skipped call.
     List(Common),
     /// Refuse the calls of a method, and postpone its timers. A call that hangs in it is skipped
+    ///
+    /// To block a property or a method in C, put `_write:` before its name, as in `Cart._write:total`.
+    /// Blocking `Cart._stored:*` stops `concoord.fields` and searches with `fields`.
     Block(Target),
     /// End a block. Without --name, end all blocks and penalties of the method
     Unblock(Target),

@@ -47,6 +47,10 @@ enum Action {
     ///
     /// Correct the clocks of the hosts first. Timers keep their due times. The command needs the
     /// cluster key.
+    ///
+    /// The reset affects neither `time.monotonic()` in methods nor fencing tokens. If you have revoked
+    /// a client name while the time was ahead, new tokens with that name are refused until the real
+    /// time reaches the time of the revocation. Give that program another client name.
     Reset,
 }
 

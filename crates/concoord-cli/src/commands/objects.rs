@@ -83,6 +83,17 @@ enum Action {
         force: bool,
     },
     /// Put objects back as they are in a backup or an archive, also removed ones
+    ///
+    /// The objects lose all changes since the backup. Their locks become free, and calls that wait at
+    /// them raise ObjectRemovedError. Built-in objects can't be restored, and neither can an object
+    /// with a separately stored part above 4 MiB. The command needs the cluster key.
+    ///
+    /// An object is skipped if its old values would violate a unique index. Restore objects that have
+    /// swapped their unique values with one command, which changes up to 500 of them in one
+    /// transaction.
+    ///
+    /// If the classes have changed since the backup, the command migrates the objects on this host,
+    /// which needs the packages of both versions. If an object still does not fit, nothing is restored.
     Restore(restore::Options),
 }
 

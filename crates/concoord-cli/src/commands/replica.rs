@@ -149,6 +149,9 @@ pub(crate) struct Options {
     #[arg(long, value_parser = package_rule(), value_name = "RULE")]
     packages: Option<PackageRule>,
     /// How long a call of a Python object may take [default: 30s]
+    ///
+    /// Loading objects may take four times as long, up to 1m, but never less than this time. Saving an
+    /// object may take 1m.
     #[arg(long, value_parser = seconds, value_name = "DURATION")]
     apply_timeout: Option<Duration>,
     /// Log each call of a Python object that takes longer [default: 1s]

@@ -32,7 +32,7 @@ use crate::text::time::utc;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Write a backup of a running cluster to a file
+    /// Write a backup of a running cluster to a file, and replace any file of that name
     ///
     /// The backup has every call that was acknowledged before the command started. The file is
     /// private, and appears only when it is complete. A link is followed; another user's link must
@@ -47,6 +47,11 @@ pub(crate) enum Command {
     ///
     /// The data folder must be empty, and -b is not allowed. For later starts, use `concoord
     /// replica`.
+    ///
+    /// The new cluster gets new quotas, which by default are at least 1.5 times what the data uses. Its
+    /// fencing tokens are greater than all earlier ones, provided that this host's clock is right, and
+    /// that nobody has run `concoord clock reset` since the backup. Otherwise, clear the highest fencing
+    /// token that other systems remember, or they may refuse the new holders of locks.
     #[command(after_long_help = EXIT_CODES)]
     Restore(Restore),
     /// Check a backup and show what it contains

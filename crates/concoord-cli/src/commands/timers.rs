@@ -27,6 +27,11 @@ pub(crate) struct Options {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// List the failed timers
+    ///
+    /// A timer fails if its method raises an exception, or is skipped after a hang or a crash. Each
+    /// object keeps up to 100 failed timers, if their arguments can be pickled. The method `__load__`
+    /// means that the object can't be loaded. Its timers then wait until a write, a retry or an
+    /// upgrade loads the object.
     List(Selection),
     /// Let failed timers fire again
     Retry(Change),

@@ -24,6 +24,15 @@ const INTERVAL_MAX: Duration = Duration::from_hours(24);
 #[derive(Debug, clap::Args)]
 pub(crate) struct ArchiveOptions {
     /// Keep a continuous backup in this folder, or in s3://BUCKET/PATH. Give all replicas the same one
+    ///
+    /// A new replica does not start while it can't use the archive. The archive leaves 1GiB of a
+    /// folder's disk free, or a tenth of the disk if that is less.
+    ///
+    /// For a bucket, AWS_REGION sets the region, AWS_ENDPOINT_URL another provider, and AWS_CA_BUNDLE
+    /// further certificate authorities. AWS_VIRTUAL_HOSTED_STYLE_REQUEST=true puts the bucket into the
+    /// host name. These four settings may also come from the profile in `~/.aws/config`, the last one as
+    /// `addressing_style`. AWS_SERVER_SIDE_ENCRYPTION and AWS_SSE_KMS_KEY_ID let the provider encrypt
+    /// the files. The keys that `concoord route53id` has stored are not used.
     #[arg(long, value_name = "URL", conflicts_with = "witness")]
     archive: Option<PathBuf>,
     /// The time between two points of the archive [default: 1m]

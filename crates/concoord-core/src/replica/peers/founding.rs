@@ -91,9 +91,15 @@ impl fmt::Display for PeerAnswer {
             Self::Empty | Self::EmptyWithoutVote => {
                 f.write_str("has not connected to this replica, which must be in its -b")
             }
-            Self::OtherList => f.write_str("has another -b list or advertises another address"),
+            Self::OtherList => f.write_str(
+                "has another -b list or advertises another address (give all replicas the same \
+                 -b, with the addresses that they advertise)",
+            ),
             Self::AwaitsCluster => f.write_str("waits for an existing cluster"),
-            Self::OtherKey => f.write_str("has another key"),
+            Self::OtherKey => f.write_str(
+                "has another key (copy the cluster key with `concoord key show | ssh HOST \
+                 concoord key add`, and delete the unused key later with `concoord key remove`)",
+            ),
             Self::Member(cluster) => write!(f, "belongs to cluster {cluster}"),
             Self::Unclear(reason) => write!(f, "answers: {reason}"),
             Self::NotRunning => f.write_str("does not answer"),
