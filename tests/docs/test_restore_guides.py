@@ -212,7 +212,7 @@ def test_cluster_goes_back_to_a_time_and_undoes_that(hosts: Hosts):
     hosts.until(lambda: "bad" not in hosts.shell(show))
     hosts.shell("concoord archive verify $ARCHIVE")
 
-    (undo,) = commands(ARCHIVE, "How do I undo a restore?")
+    (undo,) = commands(ARCHIVE, "Undo a restore")
     hosts.shell(re.sub(r"before-restore-\w+", saved, undo))
     assert hosts.call("show") == ["good", "bad"]
     assert hosts.call("later") is None
@@ -223,13 +223,12 @@ def test_new_cluster_starts_from_the_archive(hosts: Hosts, are_disks_lost: bool)
     def on_host(n: int, command: str) -> None:
         address, port = hosts.addresses[n].split(":")
         command = command.replace("-a 10.0.0.1 -p 14000", f"-a {address} -p {port}")
-        hosts.shell(command.replace("/var/lib/concoord", str(n)).replace("14:05", before))
+        hosts.shell(command.replace("/var/lib/concoord", str(n)))
 
     hosts.start_as_in_guide(0, 1, 2)
     hosts.call("add", "tea")
     show = "concoord objects show shop.Cart ada --state --backup $ARCHIVE || true"
     hosts.until(lambda: "tea" in hosts.shell(show))
-    before = f"'{datetime.now(UTC):%F %T.%f} UTC'"
     for n in range(3):
         hosts.kill(n)
 
