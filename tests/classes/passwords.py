@@ -95,6 +95,13 @@ class Desk:
         return concoord.get(Desk, "told").echo(value)
 
 
+class Porter:
+    """Has no marks."""
+
+    def log_in(self, password: pydantic.SecretStr) -> None:
+        concoord.get(Desk, "checker").echo(password)
+
+
 @concoord.atomic
 class Diary:
     by_member = concoord.Index("member", references=Member, on_remove="cascade")

@@ -279,12 +279,12 @@ def test_folder_of_2_4_is_found_by_any_of_its_classes(host: Host) -> None:
 def test_start_is_refused_if_its_classes_have_their_data_elsewhere(host, is_named: bool) -> None:
     folder = host.folder / "named" if is_named else host.state / "14000"
     place = ["--data-dir", folder] if is_named else []
-    host.up(0, "-obank.Account", *place)
+    host.up(0, "-obank.Account", LOCK, *place)
     assert host.call("add", "[5]") == "5"
     host.down()
     host.environment["XDG_STATE_HOME"] = str(host.folder / "other")
-    for options in (["-obank", "-p14000"], ["-obank.Account"], []):
-        refused = host.run("replica", "-a", host.host, *options)
+    for options in (["-obank", "-p14000"], [LOCK], []):
+        refused = host.run("replica", "-a", "127.0.0.1" if LOCK in options else host.host, *options)
         assert (refused.returncode, f"with --data-dir {folder}." in refused.stderr) == (2, True)
 
     host.up(0, MAP)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import pydantic
 import pytest
-from passwords import Credentials, Desk, Keys, Member, Pin, Ring
+from passwords import Credentials, Desk, Keys, Member, Pin, Porter, Ring
 from support.dev import CONCOORD, Api
 from support.tokens import key_client
 from support.waiting import until
@@ -35,7 +35,7 @@ MASK = "**********"
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
     options = ["--slow-call=1ms"]
-    classes = [Member, Desk, HostedJobs, HostedSchedule]
+    classes = [Member, Desk, Porter, HostedJobs, HostedSchedule]
     with Cluster(3, classes, durable=True, options=options) as cluster:
         yield cluster
 
@@ -234,7 +234,8 @@ def test_arguments_that_may_become_secrets_are_not_recorded(db, url) -> None:
         watched = [args for _, args, _ in itertools.islice(changes, 4)]
     recorded = [args for _, args, _ in calls(db, Desk, "json")]
     assert watched == recorded == [(), (), (1,), ()]
-    assert calls(db, Desk, "checker") == [("echo", (), None)] * 2
+    db.get(Porter, "json").log_in(PASSWORD)
+    assert calls(db, Desk, "checker") == [("echo", (), None)] * 3
 
 
 @pytest.mark.parametrize(("right", "args"), [("read", ()), ("call", ()), ("admin", (1,))])

@@ -83,7 +83,13 @@ impl ClusterNote {
         let (uid, gid) = owner_in(notes, user)?;
         fchown(file.as_file(), uid, gid)?;
         let path = file.path().with_extension(EXTENSION);
-        let held = HeldNote { _locked: file.persist_noclobber(&path)? };
+        let file = file.persist_noclobber(&path)?;
+        if !self.classes.is_empty() {
+            // This note keeps a start from beginning empty, and the former note is deleted next.
+            file.sync_all()?;
+            File::open(notes)?.sync_all()?;
+        }
+        let held = HeldNote { _locked: file };
         for other in read_notes(notes)? {
             let is_outdated = other.note.folder == self.folder || !other.has_data();
             if is_outdated && !other.is_running && other.path != path {

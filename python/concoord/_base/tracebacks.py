@@ -37,7 +37,10 @@ def frames(error: BaseException) -> str:
 
 
 def without_values(error: BaseException) -> str:
-    """Format the frames and the class of an exception and of its causes, but not their texts."""
+    """Format the frames and the class of an exception and of its causes, but not their texts.
+
+    The exception itself comes last.
+    """
     parts: list[str] = []
     seen: set[int] = set()
     waiting = [error]
@@ -55,7 +58,7 @@ def without_values(error: BaseException) -> str:
             waiting.append(earlier)
         if isinstance(cause, BaseExceptionGroup):
             waiting.extend(cause.exceptions)
-    return "\nThe exception above has led to this one:\n\n".join(reversed(parts))
+    return "\n".join(reversed(parts))
 
 
 def cut(part: object) -> str | bytes:

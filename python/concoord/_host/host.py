@@ -284,19 +284,24 @@ class Host:
         return {name: methods for name, methods in found.items() if methods != set()}
 
     def recorded(self) -> dict[str, tuple[set[str] | None, set[str]]]:
-        """Return the `@recorded` methods of each class that has any, and those that take secrets.
+        """Return the `@recorded` methods of each class, and its methods that take secrets.
 
-        `None` means that the whole class is recorded.
+        `None` means that the whole class is recorded. The secrets of a class without marks matter,
+        too, since its methods may call recorded ones.
         """
-        found = {}
-        for name, hosted in self.hosted.items():
-            if (methods := marked_methods(RECORDED, hosted.cls)) != set():
-                from concoord._host.json.secret_parameters import methods_with_secrets
+        marked = {name: marked_methods(RECORDED, it.cls) for name, it in self.hosted.items()}
+        if all(methods == set() for methods in marked.values()):
+            return {}
+        from concoord._host.json.secret_parameters import methods_with_secrets
 
-                with_secrets = methods_with_secrets(hosted.cls)
-                # An edit can set what an unrecorded method would set.
-                if marked_methods(UNRECORDED, hosted.cls):
-                    with_secrets.add(EDIT)
+        found = {}
+        for name, methods in marked.items():
+            cls = self.hosted[name].cls
+            with_secrets = methods_with_secrets(cls)
+            # An edit can set what an unrecorded method would set.
+            if marked_methods(UNRECORDED, cls):
+                with_secrets.add(EDIT)
+            if methods != set() or with_secrets:
                 found[name] = methods, with_secrets
         return found
 

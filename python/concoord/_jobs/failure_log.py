@@ -18,4 +18,5 @@ def log_failure(log: logging.Logger, level: int, text: str, error: BaseException
     if log.isEnabledFor(logging.DEBUG):
         log.log(level, "%s", text, exc_info=error)
     elif log.isEnabledFor(level):
-        log.log(level, "%s\n%s", text, tracebacks.without_values(error).rstrip())
+        advice = f"(At the level DEBUG, the logger {log.name} adds the texts of exceptions.)"
+        log.log(level, "%s\n%s%s", text, tracebacks.without_values(error), advice)

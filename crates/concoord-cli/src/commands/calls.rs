@@ -6,6 +6,7 @@ use concoord::{Arguments, CallOptions, Client, ObjectName, Options as ClientOpti
 use concoord_json::restrictions_to_json;
 use concoord_protocol::classes::Intent;
 use concoord_protocol::operation::Operation;
+use concoord_server::node::restored_jobs::{JOBS, TAKE};
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
@@ -14,7 +15,7 @@ use crate::commands::top;
 use crate::exit::{EXIT_CODES, Failure};
 use crate::options::cluster::ClusterOptions;
 use crate::options::parse::seconds;
-use crate::output::{say_result, titled};
+use crate::output::{note, say_result, titled};
 use crate::text::time::in_words;
 
 #[derive(Debug, clap::Args)]
@@ -119,6 +120,14 @@ fn list(Common { cluster, json, timeout }: &Common) -> Result<(), Failure> {
         ]
     };
     let table = titled(&["METHOD", "OBJECT", "STATE", "SKIPPED", "FOR"], all.iter().map(row));
+    let blocks_jobs =
+        |it: &Json| it.get("class") == Some(&json!(JOBS)) && it.get("method") == Some(&json!(TAKE));
+    if all.iter().any(blocks_jobs) {
+        note(
+            "A restore that was interrupted leaves Jobs.take blocked. In that case, pause each queue with \
+             `concoord jobs pause` before you unblock the method. Otherwise finished jobs run again.",
+        );
+    }
     say_result(*json, &all.into(), &table);
     Ok(())
 }

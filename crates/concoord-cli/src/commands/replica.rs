@@ -105,7 +105,7 @@ pub(crate) struct Options {
     /// start. If no folder fits, it takes a new one. Its first log lines say where its data is.
     ///
     /// Under sudo, the default folders are in root's home folder. A replica refuses to start empty if
-    /// the same address and classes have had another folder, as after a start with --data-dir or with
+    /// the same port and classes have had another folder, as after a start with --data-dir or with
     /// sudo. To start afresh with the same classes, stop all replicas and delete their folders.
     ///
     /// Without -w, two kinds of replicas take no new folder, and stay in memory: a replica that joins

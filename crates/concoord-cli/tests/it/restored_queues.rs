@@ -52,7 +52,14 @@ fn jobs_are_held_after_a_kill_before_the_pause_and_paused_by_a_node() {
     let address = restarted.address.to_string();
     let refusal = taken_jobs(&address).unwrap_err();
     assert!(refusal.contains("blocked method: see `concoord calls list`"), "{refusal}");
+    let advice = concoord(&["calls", "list", "-b", &address]).output().unwrap().stderr;
+    assert!(
+        String::from_utf8(advice).unwrap().contains("`concoord jobs pause` before you unblock")
+    );
+    ask(&address, &["jobs", "pause", ""]).unwrap();
     ask(&address, &["calls", "unblock", "Jobs.take"]).unwrap();
+    assert_eq!(taken_jobs(&address), Ok(0));
+    ask(&address, &["jobs", "resume", ""]).unwrap();
     assert_eq!(taken_jobs(&address), Ok(1));
     drop(restarted);
 

@@ -64,9 +64,11 @@ pub struct ReplicaConfig {
     pub restore: Option<Backup>,
     /// The data folder of a durable replica; `None` to store the state in memory only.
     pub data_dir: Option<PathBuf>,
-    /// If `data_dir` is a default folder: the built-in classes of `-o`. A later start finds the folder
-    /// by them, and by the classes of the cluster.
-    pub default_folder_for: Option<Vec<String>>,
+    /// Whether `data_dir` is a default folder.
+    pub has_default_folder: bool,
+    /// The built-in classes of `-o`. A later start finds the data folder by them, and by the classes of
+    /// the cluster.
+    pub given_built_in: Vec<String>,
     /// Whether it refuses all objects but counters, since nobody has asked it to do without `data_dir`.
     pub takes_only_counters: bool,
     /// The file with the keys of the cluster. It is created if it does not exist.
@@ -316,7 +318,8 @@ impl ReplicaConfig {
             join_names: None,
             restore: None,
             data_dir: None,
-            default_folder_for: None,
+            has_default_folder: false,
+            given_built_in: Vec::new(),
             takes_only_counters: false,
             key_file: Credentials::find(None).path(),
             audit_log: None,

@@ -4,12 +4,11 @@
 //! driver also owns the components that these actions concern: clients, peers, processes and the
 //! worker. Their tasks end with it.
 
-mod cluster_note;
 mod durability;
 mod erasing;
+mod folder_notes;
 mod members_file;
 mod name_lookup;
-mod own_note;
 mod performing;
 mod restoring;
 mod startup;
@@ -29,10 +28,9 @@ use concoord_protocol::code::Code;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 
-use self::cluster_note::ClusterNote;
 pub(super) use self::durability::Disk;
+use self::folder_notes::FolderNotes;
 use self::members_file::MembersFile;
-use self::own_note::OwnNote;
 use self::ticks::Ticks;
 use self::worker_batch::WorkerBatch;
 use crate::access::AuditLog;
@@ -216,10 +214,9 @@ struct Driver {
     members_file: Option<MembersFile>,
     /// The code in the files of this host.
     local_code: Arc<Code>,
-    cluster_note: Option<ClusterNote>,
     dns: Rc<DnsPublishers>,
     audit: Rc<AuditLog>,
-    own_note: OwnNote,
+    folder_notes: FolderNotes,
     metrics: Rc<Metrics>,
     started: Instant,
     /// Whether this incarnation has applied an erasure, or has started from a state that had one.
@@ -326,10 +323,7 @@ impl Driver {
             end = self.perform(action, disk, serving).or(end);
         }
         // An operator who learns that a class has a new name may restart with that name at once.
-        if let Some(note) = &mut self.cluster_note {
-            note.follow(&self.replica.borrow());
-        }
-        self.own_note.follow(&self.replica.borrow());
+        self.folder_notes.follow(&self.replica.borrow());
         self.clients.flush();
         // A client may wait for one of the steps.
         if !self.clients.is_empty() || self.replica.borrow().leads() {

@@ -2,7 +2,7 @@
 //!
 //! Only a call can pause a queue, and the replica persists the backup before it takes calls. So the backup
 //! first gets a block of the method by which workers take jobs. If the replica is killed before it has paused
-//! the queues, that block stays until an operator ends it.
+//! the queues, that block stays until an operator ends it, and `concoord calls list` advises to pause first.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub const JOBS: &str = "concoord.object.jobs.Jobs";
 const SCHEDULE: &str = "concoord.object.schedule.Schedule";
 
 /// The method by which workers take jobs.
-const TAKE: &str = "take";
+pub const TAKE: &str = "take";
 
 /// The states from which a job does not run again by itself.
 const FINISHED: [&str; 3] = ["done", "dead", "cancelled"];

@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
 use super::data_folder::OPEN_FOLDER;
-use super::file_io::{Kind, sync_folder, write_whole};
+use super::file_io::{Kind, is_full, sync_folder, with_context, write_whole};
 use super::kept_copies::KeptCopies;
 use super::storage_error::shell_word;
 
@@ -112,9 +112,19 @@ impl BackupEraser {
     /// Persists the noted erasures that the list still lacks.
     pub(crate) fn extend_list(&self) -> io::Result<()> {
         let mut unlisted = lock(&self.unlisted);
-        unlisted.iter().try_for_each(|erased| self.append(erased))?;
+        let appended = unlisted.iter().try_for_each(|erased| self.append(erased));
+        appended.map_err(|error| self.name_list(error))?;
         unlisted.clear();
         Ok(())
+    }
+
+    /// Adds the path of the list to an error. The error of a full disk must stay recognizable.
+    fn name_list(&self, error: io::Error) -> io::Error {
+        if is_full(&error) {
+            return error;
+        }
+        let list = shell_word(&self.folder.join(LIST));
+        with_context(&error, format!("an erasure needs the file {list}, so make that writable"))
     }
 
     fn append(&self, erased: &Erased) -> io::Result<()> {

@@ -46,7 +46,8 @@ impl DataPlace {
     pub(super) fn configure(&self, config: &mut ReplicaConfig, mut given: Vec<String>) {
         given.retain(|class| builtin::built_in(class).is_some());
         config.data_dir = self.folder().map(Into::into);
-        config.default_folder_for = matches!(self, Self::DefaultFolder(_)).then_some(given);
+        config.has_default_folder = matches!(self, Self::DefaultFolder(_));
+        config.given_built_in = given;
         config.takes_only_counters = matches!(self, Self::OnlyCounters);
     }
 }
@@ -88,7 +89,7 @@ impl Start<'_> {
             if let Some(folder) = self.fitting(&mut folders, cluster.as_ref())? {
                 return continue_with(folder, endpoint);
             }
-            let mut others = self.other_folders(&endpoint.address, cluster.is_some())?;
+            let mut others = self.other_folders(port, cluster.is_some())?;
             if let Some(folder) = self.fitting(&mut others, cluster.as_ref())? {
                 return Err(refuse_elsewhere(folder));
             }
@@ -113,13 +114,13 @@ impl Start<'_> {
     }
 
     /// Returns the folders elsewhere that this start may have been meant for.
-    fn other_folders(&self, own: &Address, joins: bool) -> Result<Vec<KnownFolder>, Failure> {
+    fn other_folders(&self, port: u16, joins: bool) -> Result<Vec<KnownFolder>, Failure> {
         if self.restores {
             return Ok(Vec::new());
         }
-        let mut others = KnownFolder::others(self.key_file, own)?;
+        let mut others = KnownFolder::others(self.key_file)?;
         // A replica that joins on a free port is a new member.
-        others.retain(|it| if self.may_take_any_port { !joins } else { it.port == own.port() });
+        others.retain(|it| if self.may_take_any_port { !joins } else { it.port == port });
         Ok(others)
     }
 
@@ -161,7 +162,8 @@ impl Start<'_> {
         let fitting = if of_cluster.is_empty() { of_classes } else { of_cluster };
         if let [first, _, ..] = fitting.as_slice() {
             let has_one_port = fitting.iter().all(|it| it.port == first.port);
-            let option = if has_one_port { "it with --data-dir" } else { "its port with -p" };
+            let needs_folder = has_one_port || !first.may_open;
+            let option = if needs_folder { "it with --data-dir" } else { "its port with -p" };
             let list = Vec::from_iter(fitting.iter().map(|it| it.describe())).join(", ");
             return Err(Failure::usage(format!(
                 "several data folders fit this command: {list}. Choose one, and name {option}"

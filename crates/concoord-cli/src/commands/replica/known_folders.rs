@@ -12,10 +12,11 @@ use std::collections::BTreeSet;
 use std::env;
 use std::path::{Path, PathBuf};
 
-use concoord_auth::ClusterNote;
+use concoord_auth::{ClusterNote, User};
 use concoord_protocol::address::Address;
 use concoord_protocol::view::ClusterId;
 use concoord_server::storage::{FolderCluster, create_folder, is_unlocked, stored_class};
+use rustix::process::geteuid;
 
 use crate::exit::{Exit, Failure};
 
@@ -29,12 +30,18 @@ pub(super) struct KnownFolder {
     /// `None` until a folder without the file `cluster` was opened.
     pub(super) cluster: Option<ClusterId>,
     classes: BTreeSet<String>,
+    /// False for a folder elsewhere, in which no file of this user may appear.
+    pub(super) may_open: bool,
 }
 
 impl KnownFolder {
     /// Returns the default folders of all ports, in the order of their names.
     pub(super) fn defaults() -> Result<Vec<Self>, Failure> {
-        let Some(parent) = parent().filter(|it| it.is_dir()) else { return Ok(Vec::new()) };
+        Self::all_in(parent())
+    }
+
+    fn all_in(parent: Option<PathBuf>) -> Result<Vec<Self>, Failure> {
+        let Some(parent) = parent.filter(|it| it.is_dir()) else { return Ok(Vec::new()) };
         let paths = parent.read_dir().and_then(|files| files.map(|it| Ok(it?.path())).collect());
         let paths: BTreeSet<PathBuf> = paths.map_err(|error| {
             let text = format!("{} can't be read: {error}. {OTHER_PLACES}", parent.display());
@@ -43,28 +50,36 @@ impl KnownFolder {
         Ok(paths.into_iter().filter_map(Self::at).collect())
     }
 
-    /// Returns the other folders in which stopped replicas with this key file and this host name or IP
-    /// address have their data.
-    pub(super) fn others(key_file: &Path, own: &Address) -> Result<Vec<Self>, Failure> {
+    /// Returns the other folders in which stopped replicas of this user have their data.
+    pub(super) fn others(key_file: &Path) -> Result<Vec<Self>, Failure> {
         let notes = ClusterNote::of_stopped_replicas(key_file).map_err(|error| {
             let path = key_file.display();
             let text = format!("the clusters of {path} can't be listed: {error}. {OTHER_PLACES}");
             Failure::new(Exit::Storage, text)
         })?;
         let defaults = parent().and_then(|it| it.canonicalize().ok());
-        let folders = notes.into_iter().filter_map(|note| Self::noted(note, own));
-        Ok(folders.filter(|it| it.path.parent() != defaults.as_deref()).collect())
+        let mut folders = Vec::from_iter(notes.into_iter().filter_map(Self::noted));
+        // A folder of 2.x has no note.
+        for folder in Self::all_in(parent_of_sudo_caller())? {
+            let path = folder.path.canonicalize().unwrap_or(folder.path);
+            let unnoted = Self { path, may_open: false, ..folder };
+            if unnoted.is_stopped() && folders.iter().all(|it| it.path != unnoted.path) {
+                folders.push(unnoted);
+            }
+        }
+        folders.retain(|it| it.path.parent() != defaults.as_deref());
+        Ok(folders)
     }
 
-    fn noted(note: ClusterNote, own: &Address) -> Option<Self> {
+    fn noted(note: ClusterNote) -> Option<Self> {
         let ClusterNote { cluster, address, folder, classes, .. } = note;
         let path = folder?;
-        let address = address.parse::<Address>().ok().filter(|it| has_same_host(it, own))?;
-        let port = address.port();
+        let port = address.parse::<Address>().ok()?.port();
         // Only root can look into the folders of root.
         let has_replica = path.join("identity").try_exists().unwrap_or(true);
         let cluster = Some(ClusterId(cluster));
-        (has_replica && !classes.is_empty()).then_some(Self { path, port, cluster, classes })
+        let is_used = has_replica && !classes.is_empty();
+        is_used.then_some(Self { path, port, cluster, classes, may_open: false })
     }
 
     fn at(path: PathBuf) -> Option<Self> {
@@ -75,7 +90,7 @@ impl KnownFolder {
         let mut classes = classes.unwrap_or_default();
         classes.extend(stored_class(&path));
         let is_used = cluster.is_some() || !classes.is_empty();
-        is_used.then_some(Self { path, port, cluster, classes })
+        is_used.then_some(Self { path, port, cluster, classes, may_open: true })
     }
 
     /// Returns whether no replica runs in it. A folder that was copied or set up by hand may have no lock
@@ -87,7 +102,7 @@ impl KnownFolder {
     /// Returns whether its cluster was given any of these classes. A name may also stand for a module
     /// that no longer loads.
     pub(super) fn has_any(&mut self, names: &[String]) -> Result<bool, Failure> {
-        if self.cluster.is_none() && !self.knows_any(names) && self.is_stopped() {
+        if self.may_open && self.cluster.is_none() && !self.knows_any(names) && self.is_stopped() {
             let recovered = FolderCluster::recover(&self.path).map_err(|error| {
                 let path = self.path.display();
                 let text = format!(
@@ -117,14 +132,6 @@ impl KnownFolder {
     }
 }
 
-fn has_same_host(one: &Address, other: &Address) -> bool {
-    match (one, other) {
-        (Address::Ip(one), Address::Ip(other)) => one.ip() == other.ip(),
-        (Address::Name(one, _), Address::Name(other, _)) => one == other,
-        (Address::Ip(_), Address::Name(..)) | (Address::Name(..), Address::Ip(_)) => false,
-    }
-}
-
 const OTHER_PLACES: &str =
     "Name a data folder with --data-dir, or use --in-memory if the data may be lost";
 
@@ -151,4 +158,10 @@ fn parent() -> Option<PathBuf> {
         env::home_dir().map(|home| home.join(STATE)),
     ];
     Some(candidates.into_iter().flatten().find(|folder| folder.is_absolute())?.join("concoord"))
+}
+
+/// Returns where the user who has called sudo has default folders.
+fn parent_of_sudo_caller() -> Option<PathBuf> {
+    let caller = (User::current_uid() != geteuid().as_raw()).then(User::current)?;
+    Some(caller.home?.join(STATE).join("concoord"))
 }

@@ -42,7 +42,7 @@ impl MembersFile {
         // Without a slash at the end.
         let data_folder = data_folder.map(|it| it.components().collect::<PathBuf>());
         let place: &[u8] = match &data_folder {
-            _ if config.default_folder_for.is_some() || config.takes_only_counters => b"",
+            _ if config.has_default_folder || config.takes_only_counters => b"",
             Some(folder) => folder.as_os_str().as_bytes(),
             None => b"memory",
         };

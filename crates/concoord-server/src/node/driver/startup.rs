@@ -15,11 +15,10 @@ use concoord_protocol::view::Member;
 use concoord_protocol::worker::Salt;
 
 use super::Driver;
-use super::cluster_note::ClusterNote;
 use super::durability::{Disk, random};
+use super::folder_notes::FolderNotes;
 use super::members_file::MembersFile;
 use super::name_lookup::look_up;
-use super::own_note::OwnNote;
 use super::restoring::{HAS_OTHER_MEMBERS, Restored, Restoring};
 use super::stored_code::OpenedFolder;
 use super::worker_batch::WorkerBatch;
@@ -107,11 +106,10 @@ impl Driver {
             monitor,
             members_file: config.notes_members.then(|| members_file.clone()),
             local_code,
-            cluster_note: ClusterNote::new(config),
             inbox,
             dns: Rc::clone(&endpoint.dns),
             audit: Rc::clone(&endpoint.audit),
-            own_note: OwnNote::new(config),
+            folder_notes: FolderNotes::new(config),
             metrics,
             started: Instant::now(),
             has_erased: false,
