@@ -95,6 +95,7 @@ class Desk:
         return concoord.get(Desk, "told").echo(value)
 
 
+@concoord.atomic
 class Porter:
     """Has no marks."""
 

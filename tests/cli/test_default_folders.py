@@ -81,7 +81,7 @@ def test_each_set_of_classes_keeps_its_own_data_on_the_same_ports(host: Host) ->
         assert host.call("add", "[5]") == total
         host.down()
         for n in (0, 1):
-            assert f"{host.state}/1400{n}{suffix}:" in host.log(n).rpartition("data folder ")[2]
+            assert f"{host.state}/1400{n}{suffix}:" in host.log(n).rpartition(": data folder ")[2]
     assert host.folders() == ["14000", "14000-2", "14001", "14001-2"]
 
     for classes in ([], ["-obank.Account", "-oshop.Cart"]):
