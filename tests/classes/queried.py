@@ -71,12 +71,20 @@ class Shelf:
             for fold in (0, 1)
         ]
 
+    def collect(self, items):
+        self.times = set(items)
+
     def entangle(self):
         self.ring = [1]
         self.ring.append(self.ring)
         self.tree = None
         for _ in range(12):
             self.tree = Box(self.tree, self.tree)
+
+
+@dataclasses.dataclass(order=True)
+class Rank:
+    value: object
 
 
 class Line:

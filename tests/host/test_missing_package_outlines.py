@@ -26,3 +26,10 @@ def test_renewal_adds_the_outlines_of_packages(tmp_path, imported, is_renewing, 
     answer, *files = output.split()
     assert answer == str(needs_renewal)
     assert (INDEX_ENTRIES in files) == (PACKAGE_OUTLINES in files) == is_renewing
+
+
+def test_code_with_a_default_needs_a_renewal_for_sql(tmp_path):
+    sources = {"shop.py": b"class Cart:\n    status = 'open'\n    def add(self): pass\n"}
+    program = LOAD.format(is_renewing=False, sources=sources)
+    output = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, text=True)
+    assert output.split()[0] == "True"

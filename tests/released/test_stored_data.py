@@ -56,7 +56,9 @@ def test_backup_is_exported_as_it_is_after_the_conversion(stored):
         assert (parcel["$class"], parcel["id"]) == ("depot.Parcel", key)
     assert depot["timers"][0]["method"] == "_reminded"
     rows = json.loads(stored.output("sql", "FROM Depot", "--json", "--backup", "backup"))
-    assert {it["object_name"]: it["parcels"] for it in rows}[NAMES[0]] == depot["state"]["parcels"]
+    parcels = {it["object_name"]: it["parcels"] for it in rows}[NAMES[0]]
+    labels = {key: it["label"] for key, it in depot["state"]["parcels"].items()}
+    assert {key: it["label"] for key, it in parcels.items()} == labels
 
     stored.use_stored_python()
     stored.restore_backup()

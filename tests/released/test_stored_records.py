@@ -228,8 +228,12 @@ def test_sql_finds_each_exported_object(stored, release):
     exported = map(json.loads, (RELEASED / release / "export.jsonl").read_bytes().splitlines())
     expected = {(it["class"], it["name"]) for it in exported if it["type"] == "object"}
     tables = json.loads(stored.output("sql", "--json", "--backup", "backup"))
+    for table in tables:
+        # A struct with a mixed field can be used whole only under its other name.
+        names = (it["name"] + "_json" * ('_json"' in it["type"]) for it in table["columns"])
+        table["row"] = ", ".join(f'"{it}"' for it in names)
     # A condition on all columns makes DuckDB convert each value.
-    each = "SELECT '{class}' AS c, object_name AS n FROM \"{name}\" t WHERE t::TEXT > ''"
+    each = "SELECT '{class}' AS c, object_name AS n FROM \"{name}\" WHERE row({row})::TEXT > ''"
     query = " UNION ".join(each.format(**table) for table in tables)
     rows = json.loads(stored.output("sql", query, "--json", "--backup", "backup"))
     assert {(it["c"], it["n"]) for it in rows} >= expected

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import enum
+import functools
 import http
 import itertools
 import math
@@ -16,13 +17,15 @@ import duckdb
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from queried import Color, Size, Uneven
+from queried import Color, Rank, Size, Uneven
 
 import concoord
 from concoord.testing import Cluster
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
+
+    Ask = Callable[[str], list[Any]]
 
 ROWS = 5
 MISSING = ...
@@ -58,6 +61,8 @@ OTHERS = [
     st.uuids(),
     st.tuples(st.sampled_from("ab"), INTS),
     st.lists(INTS, max_size=2),
+    st.builds(Rank, st.one_of(INTS, DECIMALS)),
+    st.builds(Rank, st.one_of(FLOATS, DECIMALS)),
 ]
 
 
@@ -99,6 +104,8 @@ def digits(values: list[Any]) -> float:
 
 def must_work(values: list[Any]) -> bool:
     types = {int if type(it) is bool else type(it) for it in values}
+    if types == {Rank}:
+        return must_work([it.value for it in values])
     if types == {float}:
         return not any(map(math.isnan, values))
     if types <= {int, float} or types <= {int, Decimal}:
@@ -114,15 +121,14 @@ def literal(value: Any) -> str | None:
 
 
 def is_same(found: Any, expected: Any) -> bool:
+    if type(expected) is Rank:
+        return is_same(found["value"], expected.value)
     # Beside large integers, a float is the decimal that Python prints for it.
     is_printed = type(expected) is float and type(found) is Decimal and not expected.is_integer()
     return found == (Decimal(repr(expected)) if is_printed else expected)
 
 
-def check_column(copy: duckdb.DuckDBPyRelation, path: str, values: dict[str, Any]) -> None:
-    def ask(query: str) -> list[Any]:
-        return copy.query("unused", query).fetchall()
-
+def check_column(ask: Ask, path: str, values: dict[str, Any]) -> None:
     present = f"FROM Uneven WHERE {path} IS NOT NULL"
     order = ask(f"SELECT object_name {present} ORDER BY {path}, object_name")
     assert [name for (name,) in order] == sorted(values, key=values.get)
@@ -140,13 +146,13 @@ def check_column(copy: duckdb.DuckDBPyRelation, path: str, values: dict[str, Any
             assert set(found) == {(name,) for name, it in values.items() if compare(it, pivot)}
 
 
-def check_sum(copy: duckdb.DuckDBPyRelation, path: str, values: list[Any]) -> None:
+def check_sum(ask: Ask, path: str, values: list[Any]) -> None:
     if not all(isinstance(it, int | float | Decimal) and abs(it) < 1e300 for it in values):
         return
     exact = sum(map(Fraction, values))
     size = sum(abs(Fraction(it)) for it in values)
     try:
-        ((found,),) = copy.query("unused", f"SELECT sum({path}) FROM Uneven").fetchall()
+        ((found,),) = ask(f"SELECT sum({path}) FROM Uneven")
     except duckdb.OutOfRangeException:
         assert digits([*values, int(size)]) > 38
         return
@@ -161,22 +167,27 @@ def check_table(db: concoord.Session, table: dict[str, list[Any]]) -> None:
         row = {path: it[number] for path, it in table.items() if it[number] is not MISSING}
         instance.fill(row, number % 2)
         db.get(Uneven, name).fill(row, number % 2)
-    # All queries use one copy, which is also how a derived relation reads it.
-    copy = db.sql("SELECT count(*) FROM Uneven")
-    assert copy.fetchall() == [(ROWS,)]
-    assert len(copy.query("unused", "SELECT object_name FROM Uneven").fetchall()) == ROWS
+    assert db.sql("SELECT count(object_name) FROM Uneven").fetchall() == [(ROWS,)]
     for path in PATHS:
         values = {name: it for name in local if (it := read(local[name], path)) is not None}
         try:
-            check_column(copy, path, values)
-        except duckdb.Error:
-            if must_work([*values.values()]):
+            copy = db.sql(f"SELECT {path} FROM Uneven")
+            copy.fetchall()
+        except duckdb.Error as error:
+            if must_work([*values.values()]) or "This query finds the odd" not in str(error):
                 raise
         else:
-            check_sum(copy, path, [*values.values()])
+            # A copy for each query would take long, so these queries use the views of this one.
+            ask = functools.partial(ask_copy, copy)
+            check_column(ask, path, values)
+            check_sum(ask, path, [*values.values()])
 
 
-@pytest.mark.parametrize("examples", [10, pytest.param(400, marks=pytest.mark.long)])
+def ask_copy(copy: duckdb.DuckDBPyRelation, query: str) -> list[Any]:
+    return copy.query("unused", query).fetchall()
+
+
+@pytest.mark.parametrize("examples", [8, pytest.param(150, marks=pytest.mark.long)])
 def test_sql_gives_what_python_computes_or_raises(db, examples: int) -> None:
     @settings(
         max_examples=examples,

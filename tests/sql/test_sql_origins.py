@@ -45,6 +45,15 @@ class Price:
 class Cover:
     color = "red"
 
+class Sums:
+    total = 0
+
+    def __getstate__(self):
+        return {"items": [1, 2]}
+
+    def __setstate__(self, state):
+        self.total = sum(state["items"])
+
 class Item:
     shelf = "main"
     fine = Decimal("0.50")
@@ -57,6 +66,7 @@ class Book(Item):
 
     def add(self, cents):
         self.cover = Cover()
+        self.sums = Sums()
         self.cents = Cents(cents)
 
     def move(self):
@@ -131,6 +141,7 @@ def test_closed_folder_has_the_defaults_and_columns_of_its_classes(project: Proj
     words = [*CONCOORD, "sql", "SELECT vendor FROM Book", "-b", "./data"]
     failed = subprocess.run(words, cwd=project.folder, capture_output=True, text=True, check=False)
     assert 'default that the class computes in object "1"' in failed.stderr
+    assert ask("SELECT DISTINCT sums FROM Book") == [({"items": [1, 2]},)]
     assert "secret" not in str(ask("FROM Book"))
 
     # Another branch has no `Book`, and gives other values to the other classes.

@@ -10,7 +10,6 @@ import io
 import json
 import os
 import select
-import signal
 import socket
 import subprocess
 import sys
@@ -278,10 +277,10 @@ print(relation.fetchall())
     assert subprocess.check_output([sys.executable, "-c", program]) == b"[(1700,)]\n"
 
 
-def test_killed_command_leaves_no_file(address: str, temporary: Path) -> None:
+def test_killed_command_leaves_no_file_and_no_process(address: str, temporary: Path) -> None:
     query = "SELECT text FROM Shelf, range(1_000_000_000_000)"
     words = [*CONCOORD, "sql", query, "-o", temporary / "a.csv", "-b", address]
-    with subprocess.Popen(words, start_new_session=True) as process:
+    with subprocess.Popen(words, stderr=subprocess.PIPE) as process:
 
         def has_result() -> bool:
             children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
@@ -290,7 +289,9 @@ def test_killed_command_leaves_no_file(address: str, temporary: Path) -> None:
         try:
             until(has_result)
         finally:
-            os.killpg(process.pid, signal.SIGKILL)
+            process.kill()
+        # The process of the query has this pipe open, too.
+        assert process.stderr.read() == b""
     assert list(temporary.iterdir()) == []
 
 
@@ -409,7 +410,7 @@ def test_parquet_keeps_nested_sums_and_durations(address: str, tmp_path: Path) -
     command(query, "-o", file, "-b", address)
     n = 2**53 + 1
     with duckdb.connect(config={"autoinstall_known_extensions": False}) as reader:
-        assert reader.read_parquet(str(file)).fetchone() == (
+        assert reader.read_parquet(str(file)).fetchall()[0] == (
             [n, None],
             {'a"': {"n": n}, "b": None},
             {n: [-1999]},

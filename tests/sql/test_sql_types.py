@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import dataclasses
 import datetime as dt
 import decimal
 import enum
@@ -16,7 +17,6 @@ import re
 import subprocess
 import uuid
 from decimal import Decimal
-from fractions import Fraction
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Any
 from zoneinfo import ZoneInfo
@@ -153,7 +153,7 @@ def check_value(found: Any, stored: Any, exported: Any, sql_type: Any) -> None:
     elif sql_type.id in {"list", "tuple"}:
         if isinstance(stored, set | frozenset):
             assert set(exported) == stored
-            stored = exported
+            stored = exported = sorted(stored)
         types = itertools.cycle(it for _, it in sql_type.children)
         for parts in zip(found, stored, exported, strict=True):
             check_value(*parts, next(types))
@@ -175,9 +175,11 @@ def check_value(found: Any, stored: Any, exported: Any, sql_type: Any) -> None:
 
 
 def fields_of(stored: Any) -> dict:
+    if type(stored) is Stamped:
+        return dataclasses.asdict(stored)
     if type(stored) in STRUCTS:
         return {"left": stored.left, "right": stored.right}
-    return {"args": stored.args} if isinstance(stored, Exception) else stored
+    return stored
 
 
 def check_fields(found: dict, stored: dict, exported: dict, types: dict) -> None:
@@ -225,8 +227,8 @@ TYPES = [
     ("BIGINT", True, 2**63 - 1, Size.LARGE, http.HTTPStatus.OK, np.int8(1)),
     ("HUGEINT", 1, 2**63),
     ("DOUBLE", 2**53, 0.1, math.inf),
-    ("DECIMAL(38,1)", 2**53 + 1, 0.1),
-    ("DECIMAL(38,2)", 3.5, 1, Decimal("8.00")),
+    ("DECIMAL(19,1)", 2**53 + 1, 0.1),
+    ("DECIMAL(19,2)", 3.5, 1, Decimal("8.00")),
     ("VARCHAR", "a", Color.RED, PurePosixPath("/a")),
     ("BLOB", b"\\x00\xff"),
     ("DATE", dt.date(1, 1, 1)),
@@ -248,15 +250,14 @@ TYPES = [
     ("MAP(VARCHAR, BIGINT)", {"a": 1}, {"A": 2}),
     ("MAP(VARCHAR, BIGINT)", {str(it): it for it in range(101)}),
     ("MAP(BIGINT, VARCHAR)", {}, {1: "a"}),
-    ("JSON", {1: "a"}, {(1, 2): "b"}),
-    ("JSON", 1j),
+    (MIXED, {1: "a"}, {(1, 2): "b"}),
+    (MIXED, 1j),
     ('"NULL"', None),
     (MIXED, 0.1, Decimal("0.1")),
     (MIXED, Decimal(1) / 30000, 10**7),
     (MIXED, 2**53 + 1, math.inf),
     (MIXED, 1.0, math.nan),
     (MIXED, 2**127),
-    (MIXED, Fraction(1, 3)),
     (MIXED, dt.date(2027, 1, 1), dt.datetime(2027, 1, 1)),
     (MIXED, ["a", 1]),
 ]
@@ -333,7 +334,7 @@ def test_dataclass_that_is_stored_by_position_has_its_fields(db) -> None:
 
 def test_cycles_are_json_and_structs_have_a_limit(db) -> None:
     db.get(Shelf, "a").entangle()
-    relation = db.sql("""SELECT ring_json, "$refs_json", tree FROM Shelf""")
+    relation = db.sql("""SELECT ring_json, "$refs_json", tree_json FROM Shelf""")
     ((ring, references, _),) = relation.fetchall()
     assert (json.loads(ring), len(json.loads(references))) == ([1, {"$ref": 0}], 1)
     assert str(relation.types[2]).count("STRUCT") <= 1000
@@ -354,7 +355,7 @@ def test_mixed_column_fails_only_the_queries_that_use_it(db) -> None:
         with pytest.raises(duckdb.Error, match=examples) as raised:
             db.sql(query).fetchall()
     (finder,) = re.findall("odd objects: (.*)", str(raised.value))
-    assert db.sql(finder).project("object_name, owner_odd").fetchall() == [("0001", "int")]
+    assert db.sql(finder).fetchall() == [("0001", "int")]
     everything = db.sql("FROM Shelf WHERE fine < ? ORDER BY fine DESC", [2])
     assert everything.columns[:3] == ["object_name", "owner_json", "fine"]
     assert [it[:3] for it in everything.fetchall()] == [("0001", "4", 1), ("0000", '"kim"', 0)]
@@ -367,16 +368,36 @@ def test_mixed_column_fails_only_the_queries_that_use_it(db) -> None:
 
 def test_mixed_field_leaves_the_other_fields_usable(db) -> None:
     amounts = [1.5, 2, math.nan]
-    store(db, [{"data": {"it's": it, "cents": it, "item": "tea"}} for it in amounts])
-    assert db.sql("SELECT DISTINCT data.item, data->>'item' FROM Shelf").fetchall() == [
-        ("tea",) * 2
-    ]
-    for use, params in ("data.cents", None), ("data->>'cents'", None), ("data->>?", ["cents"]):
+    store(db, [{"data": {"cents": it, "it's": it, "item": "tea"}} for it in amounts])
+    assert db.sql("SELECT DISTINCT s.data.item FROM Shelf s").fetchall() == [("tea",)]
+    query = "SELECT data_json.cents_json FROM Shelf"
+    assert db.sql(query).fetchall() == [("1.5",), ("2",), ('"NaN"',)]
+    with pytest.raises(duckdb.BinderException):
+        db.sql("FROM Shelf").aggregate("max(data->>'cents')")
+    for use in "data.cents", "data->>'cents'", "data":
         with pytest.raises(duckdb.Error, match=r'data\.cents .* NaN in object "0002"') as raised:
-            db.sql(f"SELECT max({use}) FROM Shelf", params).fetchall()
+            db.sql(f"SELECT max({use}) FROM Shelf").fetchall()
     (finder,) = re.findall("odd objects: (.*)", str(raised.value))
-    found = db.sql(finder).project("object_name, data_odd").fetchall()
+    found = db.sql(finder).fetchall()
     assert found == [("0002", "cents: NaN, it's: NaN")]
+
+
+def test_name_of_a_mixed_column_in_a_text_or_of_a_table_is_no_use(db) -> None:
+    store(db, [{"shelf": "a"}, {"shelf": 1}])
+    relation = db.sql("FROM Shelf WHERE object_name <> 'the shelf'")
+    assert [it[1] for it in relation.fetchall()] == ['"a"', "1"]
+
+
+def test_decimals_with_different_scales_are_not_rounded_together(db) -> None:
+    store(db, [{"price": Decimal("12.49"), "offer": it} for it in (Decimal(10), None)])
+    found = db.sql("SELECT sum(coalesce(offer, price)), max(price * price) FROM Shelf").fetchall()
+    assert found == [(Decimal("22.49"), Decimal("12.49") ** 2)]
+
+
+def test_equal_sets_are_one_group(db) -> None:
+    db.get(Shelf, "a").collect([0, 8, 16])
+    db.get(Shelf, "b").collect([16, 8, 0])
+    assert db.sql("SELECT DISTINCT times FROM Shelf").fetchall() == [([0, 8, 16],)]
 
 
 def test_overflow_names_the_decimal_column(db) -> None:

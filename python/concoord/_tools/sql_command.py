@@ -10,6 +10,7 @@ import os
 import signal
 import socket
 import sys
+import threading
 from typing import TYPE_CHECKING, Any
 
 from concoord._client.sql.copied_tables import CopiedTables
@@ -66,8 +67,16 @@ def _run(task: dict[str, Any], command: socket.socket) -> None:
 
     connection = engine.connect()
     tables = engine.copy_for(connection, task["query"], copy_tables)
+    # The socket is closed before the process ends, so the thread needs its own descriptor.
+    threading.Thread(target=_end_with_command, args=[command.dup()], daemon=True).start()
     with engine.running(connection, tables, task["query"]) as relation:
         _write(task, connection, relation)
+
+
+def _end_with_command(command: socket.socket) -> None:
+    """End this process if the command is killed, so that the copy is freed."""
+    command.recv(1)
+    os._exit(_EXIT_REPORTED)
 
 
 def _write(

@@ -200,7 +200,10 @@ impl<'a> Tree<'a> {
             Object::Tuple(items) => {
                 Value::Tuple(items.iter().map(|item| self.value(*item)).collect())
             }
-            Object::List(items) | Object::Set(items) | Object::FrozenSet(items) => self.list(items),
+            Object::Set(items) | Object::FrozenSet(items) => {
+                Value::Set(items.iter().map(|item| self.value(*item)).collect())
+            }
+            Object::List(items) => self.list(items),
             Object::Dict(entries) => self.dict(entries),
             Object::Global(..) | Object::Extension(_) => {
                 self.pickle.global(id).unwrap_or_default().into()

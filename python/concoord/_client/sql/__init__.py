@@ -2,5 +2,5 @@
 
 `queries.py` is `db.sql`. It runs the command `concoord sql` (`copies.py`), which sends files with
 the rows (`copied_tables.py`). `engine.py` checks the query (`statements.py`), runs it on views of
-those files (`views.py`), and explains its errors (`advice.py`).
+those files (`views.py`, `references.py`), and explains its errors (`advice.py`).
 """

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 MEMORY_VARIABLE = "CONCOORD_SQL_MEMORY"
 
-_LONG_DECIMAL = re.compile(r"DECIMAL\(38,([23]\d)\)")
+_LONG_DECIMAL = re.compile(r"DECIMAL\(\d+,([23]\d)\)")
 """Finds a type that leaves fewer digits before the point than a `BIGINT` has."""
 
 

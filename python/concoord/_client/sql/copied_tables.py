@@ -13,15 +13,18 @@ from typing import Any, NamedTuple
 
 
 class Mixture(NamedTuple):
-    """A column or a field of a struct whose values have no SQL type. See `mixtures.rs`."""
+    """A column whose values, or some of their fields, have no SQL type. See `mixtures.rs`."""
 
     name: str
     """The name that queries can't use."""
     column: str
     """The column of the file that has the values."""
-    is_field: bool
+    json_column: str
+    """The name under which queries get these values."""
     odd_column: str
     """The column of the file that marks the rows which cause the mixture."""
+    good_fields: list[str]
+    """For a struct, the fields that queries can use."""
     message: str
 
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import duckdb
 
 from concoord._client.sql import advice, statements, views
+from concoord._client.sql.references import References
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -75,20 +76,20 @@ def running(
 ) -> Iterator[duckdb.DuckDBPyRelation]:
     """Yield the relation of a query, and explain the errors of the block that uses it."""
     params = _without_enums(params)
-    # A parameter may name a field.
-    text = f"{query} {params!r}" if params is not None else query
+    references = References(connection, query) if any(it.mixtures for it in tables) else None
     for name in _NAMES_OF_USER:
         if views.mentions(query, name):
             error = f"error('no table of the query has the column {name}')"
             connection.execute(f'CREATE MACRO "{name}"() AS {error}::VARCHAR')
-    with advice.explaining(tables, text):
-        yield views.show_as_json(_bind(connection, tables, text, query, params), tables, text)
+    with advice.explaining(tables, query):
+        relation = _bind(connection, tables, references, query, params)
+        yield views.show_as_json(relation, tables, references) if references else relation
 
 
 def _bind(
     connection: duckdb.DuckDBPyConnection,
     tables: list[Table],
-    text: str,
+    references: References | None,
     query: str,
     params: object,
 ) -> duckdb.DuckDBPyRelation:
@@ -100,7 +101,8 @@ def _bind(
 
     def attempt(as_times: set[tuple[str, str]]) -> duckdb.DuckDBPyRelation | duckdb.Error:
         for table in tables:
-            views.create(connection, table, text, [it for at, it in as_times if at == table.name])
+            columns = [column for name, column in as_times if name == table.name]
+            views.create(connection, table, references, columns)
         try:
             return connection.sql(query, params=params)
         except duckdb.BinderException as error:
@@ -111,7 +113,7 @@ def _bind(
     while isinstance(result, duckdb.Error):
         if _AMBIGUOUS_CALL not in str(result):
             raise result
-        for column in sorted(_empty_columns(tables, text) - times):
+        for column in sorted(_empty_columns(tables, query) - times):
             other = attempt({*times, column})
             is_resolved = not isinstance(other, duckdb.Error)
             if is_resolved or (_AMBIGUOUS_CALL in str(other) and str(other) != str(result)):
@@ -123,12 +125,12 @@ def _bind(
     return result
 
 
-def _empty_columns(tables: list[Table], text: str) -> set[tuple[str, str]]:
+def _empty_columns(tables: list[Table], query: str) -> set[tuple[str, str]]:
     return {
         (table.name, name)
         for table in tables
         for name, sql_type in table.columns.items()
-        if sql_type == '"NULL"' and views.mentions(text, name)
+        if sql_type == '"NULL"' and views.mentions(query, name)
     }
 
 

@@ -1,9 +1,9 @@
 """Offers each copied table as a view, in which the use of a mixed column or field fails.
 
-The file has a mixed column `owner` as JSON, under the name `owner_json`. In the view, `owner` is an
-expression that raises an error. DuckDB evaluates it only if the result depends on it, also in a
-relation that was derived later. In a struct, a mixed field has only the name with `_json`, so no
-expression can reach it by its own name.
+In the view, a mixed column `owner` is an expression that raises an error. DuckDB evaluates it only
+if the result depends on it, also in a relation that was derived later. The values are in
+`owner_json`. A struct with a mixed field is such a column too, unless the query reads only its
+other fields.
 """
 
 from __future__ import annotations
@@ -19,20 +19,21 @@ if TYPE_CHECKING:
     from duckdb import DuckDBPyConnection, DuckDBPyRelation
 
     from concoord._client.sql.copied_tables import Mixture, Table
+    from concoord._client.sql.references import References
 
 _BUFFER_BYTES_MIN = 1 << 20
 
-_ALL_COLUMNS = re.compile(r"\bcolumns\s*\(", re.IGNORECASE)
-"""Finds `COLUMNS(...)`, which computes with columns that it does not name."""
-
 
 def create(
-    connection: DuckDBPyConnection, table: Table, text: str, as_times: Collection[str] = ()
+    connection: DuckDBPyConnection,
+    table: Table,
+    references: References | None,
+    as_times: Collection[str],
 ) -> None:
     """Create or replace the view of a table.
 
-    `text` is the query with its parameters. The columns `as_times` have only NULL, and get the type
-    of a time.
+    `references` is `None` if no table has a mixture. The columns `as_times` have only NULL, and get
+    the type of a time.
     """
     types = {name: "TIMESTAMP" if name in as_times else it for name, it in table.columns.items()}
     rows = connection.read_json(
@@ -43,47 +44,50 @@ def create(
         maximum_object_size=table.line_bytes_max + _BUFFER_BYTES_MIN,
         hive_partitioning=False,
     )
-    if table.mixtures:
-        rows = rows.project(", ".join(_guarded_columns(table, text)))
+    if references and table.mixtures:
+        rows = rows.project(", ".join(_guarded_columns(table, references)))
     rows.create_view(table.name)
 
 
-def show_as_json(relation: DuckDBPyRelation, tables: list[Table], text: str) -> DuckDBPyRelation:
+def show_as_json(
+    relation: DuckDBPyRelation, tables: list[Table], references: References
+) -> DuckDBPyRelation:
     """Put the JSON in the place of each mixed column that only `*` has selected."""
     names = relation.columns
     positions = list(range(len(names)))
-    for mixture in (it for table in tables for it in table.mixtures):
-        is_selected = names.count(mixture.name) == names.count(mixture.column) == 1
-        if is_selected and not mixture.is_field and not mentions(text, mixture.name):
-            positions.remove(names.index(mixture.column))
-            positions[positions.index(names.index(mixture.name))] = names.index(mixture.column)
+    mixtures = (it for table in tables for it in table.mixtures if _is_only_in_star(it, references))
+    for name, json_name in {it.name: it.json_column for it in mixtures}.items():
+        if names.count(name) == names.count(json_name) == 1:
+            positions.remove(names.index(json_name))
+            positions[positions.index(names.index(name))] = names.index(json_name)
     if len(positions) == len(names):
         return relation
     return relation.project(", ".join(f"#{at + 1} AS {quoted(names[at])}" for at in positions))
 
 
-def mentions(text: str, name: str, *, after: str = r"(?<!\w)") -> bool:
-    """Return whether a query has this name, also in quotes or in a text."""
-    return re.search(rf"{after}{re.escape(name)}(?!\w)", text, re.IGNORECASE) is not None
+def mentions(query: str, name: str) -> bool:
+    """Return whether a query has this word anywhere, and so may use a column with this name."""
+    return re.search(rf"(?<!\w){re.escape(name)}(?!\w)", query, re.IGNORECASE) is not None
 
 
-def _guarded_columns(table: Table, text: str) -> list[str]:
+def _guarded_columns(table: Table, references: References) -> list[str]:
     columns = {name: quoted(name) for name in table.columns}
     # These come last, so that `ORDER BY 2` can't reach JSON in place of a mixed column.
-    further = [it.odd_column for it in table.mixtures if mentions(text, it.odd_column)]
-    for mixture in table.mixtures:
-        column = quoted(mixture.column)
-        if not mixture.is_field:
-            columns[mixture.column] = f"{_error(mixture)}::VARCHAR AS {quoted(mixture.name)}"
-            # After `* EXCLUDE (owner)`, the values must not appear under another name.
-            may_show = not mentions(text, mixture.name) and not _ALL_COLUMNS.search(text)
-            if may_show or mentions(text, mixture.column):
-                further.append(mixture.column)
-        elif mentions(text, mixture.name, after=r"""[.'"/]\s*"""):
-            # `data->>'cents'` would give NULL for the missing field.
-            guarded = f"CASE WHEN {_error(mixture)}::BOOLEAN THEN {column} END"
-            columns[mixture.column] = f"{guarded} AS {column}"
-    return [*columns.values(), *map(quoted, dict.fromkeys(further))]
+    further = []
+    for it in table.mixtures:
+        fields = references.fields_of(it.name)
+        if not fields or not fields <= {name.lower() for name in it.good_fields}:
+            columns[it.column] = f"{_error(it)}::VARCHAR AS {quoted(it.name)}"
+        if _is_only_in_star(it, references) or references.fields_of(it.json_column):
+            further.append(f"{quoted(it.column)} AS {quoted(it.json_column)}")
+        if references.fields_of(it.odd_column):
+            further.append(quoted(it.odd_column))
+    return [*columns.values(), *further]
+
+
+def _is_only_in_star(mixture: Mixture, references: References) -> bool:
+    # After `* EXCLUDE (owner)`, the values must not appear under another name.
+    return references.has_plain_star and not references.fields_of(mixture.name)
 
 
 def _error(mixture: Mixture) -> str:

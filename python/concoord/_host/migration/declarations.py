@@ -12,22 +12,21 @@ import enum
 import inspect
 import pathlib
 import pickle
-import re
 import uuid
 from types import MemberDescriptorType
 from typing import TYPE_CHECKING, Any, TypedDict
 
 from concoord._base import code_notes
-from concoord._base.index import Index
 from concoord._host.migration.constants import VALUES
 from concoord._host.migration.containers import containers_of
 from concoord._host.migration.shapes import classes_in, has_own_format
+from concoord._host.runtime import class_defaults
 from concoord._host.runtime.sorted_dict import SortedDict
 from concoord._host.state.serializer import SNAPSHOT
 from concoord._values.kinds import fields_of, is_generated, is_model, is_named_tuple
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
+    from collections.abc import Collection
     from types import ModuleType
 
 _PICKLE_BYTES_MAX = 4096
@@ -38,9 +37,6 @@ _PICKLE_PROTOCOL = 5
 _SCALARS = int, float, str, bytes
 
 _ADDED_BY_TYPING = "_is_protocol", "_is_runtime_protocol"
-
-_ASSIGNMENT = re.compile(rb"\.(\w+) *(?:[-+*/%|&^]*|:[^=\n]*)=(?!=)")
-"""Finds the attribute in a statement such as `line.status = "paid"` or `self.count += 1`."""
 
 
 class Declared(TypedDict, total=False):
@@ -55,18 +51,17 @@ class Declared(TypedDict, total=False):
     defaults: list[tuple[str, str | None]]
     """The attributes that have a value in the class, each with the pickle of that value in Base64.
 
-    A value that is no constant has `None` instead.
+    Any value but a constant default has `None` instead. SQL leaves such an attribute out, and
+    refuses it if only some instances have assigned it.
     """
 
 
 class Declarations:
     """Describes the classes of one version of the user's code."""
 
-    def __init__(self, files: dict[str, bytes], own: Iterable[ModuleType]) -> None:
-        """Take the stored files of that code, and its modules."""
+    def __init__(self, files: dict[str, bytes]) -> None:
+        """Take the stored files of that code."""
         self._source = b"\n".join(it for file, it in files.items() if not code_notes.is_note(file))
-        self._modules = {it.__name__ for it in own}
-        self._assigned = {it.decode() for it in _ASSIGNMENT.findall(self._source)}
 
     def of_module(self, module: ModuleType) -> dict[str, Declared]:
         """Describe the classes of a module, by their qualified names."""
@@ -78,7 +73,7 @@ class Declarations:
                     described[cls.__qualname__] = declared
         return described
 
-    def of_hosted(self, cls: type, assigned: Collection[str]) -> Declared:
+    def of_hosted(self, cls: Any, assigned: Collection[str]) -> Declared:
         """Describe a hosted class, whose methods may set the `assigned` attributes."""
         declared = self._of_class(cls)
         # The code of such a class decides what it stores.
@@ -87,7 +82,7 @@ class Declarations:
         )
         if has_own_state or hasattr(cls, SNAPSHOT) or has_own_format(cls):
             return declared
-        defaults = dict(declared.get("defaults", ()))
+        defaults = [name for name, pickled in declared.get("defaults", ()) if pickled]
         names = dict.fromkeys([*(fields_of(cls) or ()), *sorted(assigned), *defaults])
         declared["attributes"] = [it for it in names if _is_stored(cls, it)]
         containers = containers_of(cls).items()
@@ -101,20 +96,16 @@ class Declarations:
         if issubclass(cls, _SCALARS):
             is_plain = any(cls.__getnewargs__ is it.__getnewargs__ for it in _SCALARS)
             return {"is_scalar": True} if is_plain and not has_own_format(cls) else {}
-        defaults: list[tuple[str, str | None]] = []
-        seen = {*_ADDED_BY_TYPING}
-        for base in cls.__mro__:
-            for name, value in vars(base).items():
-                if name in seen or name.endswith("__"):
-                    continue
-                seen.add(name)
-                if hasattr(type(value), "__get__") or isinstance(value, Index):
-                    continue
-                # A name in capitals is a constant of the class, unless the code assigns it.
-                if name in self._assigned:
-                    defaults.append((name, self._pickled(value)))
-                elif base.__module__ in self._modules and not name.isupper():
-                    defaults += [(name, pickled)] if (pickled := self._pickled(value)) else []
+        members = {name: it for base in cls.__mro__[::-1] for name, it in vars(base).items()}
+        # A class that loads its own state may assign an attribute that is not stored.
+        loads_itself = hasattr(cls, "__setstate__") and not is_generated(cls, "__setstate__")
+        known = () if loads_itself or has_own_format(cls) else class_defaults.names_of(cls)
+        defaults = [
+            (name, self._pickled(value) if name in known else None)
+            for name, value in members.items()
+            if not name.endswith("__") and name not in _ADDED_BY_TYPING
+            if not hasattr(type(value), "__get__")
+        ]
         return {"defaults": defaults} if defaults else {}
 
     def _pickled(self, value: object) -> str | None:

@@ -22,7 +22,8 @@ from concoord._host.migration import package_outlines
 from concoord._host.migration.checks import lacked_by_class
 from concoord._host.migration.declarations import Declarations, Declared
 from concoord._host.migration.edits import Earlier
-from concoord._host.migration.shapes import Shape, shapes_in
+from concoord._host.migration.shapes import Shape, classes_in, has_own_format, shapes_in
+from concoord._host.runtime import class_defaults
 from concoord._host.runtime.determinism import Apart
 
 if TYPE_CHECKING:
@@ -67,7 +68,7 @@ def renewed(
         named = {name for module in own for name in references(module)}
         modules = [*own, *(sys.modules[it] for it in named if is_compared(it, sys.modules.get(it)))]
         outlines = {it.__name__: _of_module(it) for it in modules}
-        declarations = Declarations(others, own)
+        declarations = Declarations(others)
         for each in own:
             outlines[each.__name__]["declared"] = declarations.of_module(each)
         for name, hosted in classes.items():
@@ -89,9 +90,8 @@ def has_defaults(classes: Classes, sources: dict[str, bytes]) -> bool:
     """Return whether any class of the loaded code has a default that SQL must know."""
     with Apart():
         own = _own_modules(classes, sources)
-        declarations = Declarations(sources, own)
-        described = (it for module in own for it in declarations.of_module(module).values())
-        return any("defaults" in it for it in described)
+        plain = (it for module in own for it in classes_in(module) if not has_own_format(it))
+        return any(map(class_defaults.names_of, plain))
 
 
 def _own_modules(classes: Classes, sources: dict[str, bytes]) -> list[ModuleType]:

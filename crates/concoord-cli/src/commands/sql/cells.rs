@@ -5,15 +5,17 @@ use std::fmt::Write;
 
 use concoord::Value;
 use concoord_json::pickle::COMPUTED_DEFAULT;
-use concoord_json::root_of;
+use concoord_json::{root_of, to_complete_json};
 use concoord_protocol::value::{Instance, InstanceKind, common, zones};
 use jiff::civil::DateTime;
 use jiff::tz::{AmbiguousOffset, TimeZone};
 
-use super::numbers::Number;
+use super::numbers::{Number, NumberType};
 
 const MICROSECONDS_PER_DAY: i128 = 86_400_000_000;
 
+pub(super) const COMPUTED: &str = "default that the class computes";
+const OTHER: &str = "value of an unsupported class";
 const UNKNOWN_ZONE: &str = "time in an unsupported zone";
 
 /// The function that pickle calls for a number of numpy, in releases 1 and 2 of numpy.
@@ -31,8 +33,6 @@ pub(super) enum Cell<'a> {
     Instance(&'a Instance),
     /// A value that SQL would compare otherwise than Python, with the name of its kind.
     Unfit(&'static str),
-    /// A value that only JSON can express.
-    Other,
 }
 
 impl<'a> Cell<'a> {
@@ -75,14 +75,21 @@ impl<'a> Cell<'a> {
             Value::List(items) | Value::Set(items) | Value::FrozenSet(items) => Self::List(items),
             Value::Tuple(items) => Self::Tuple(items),
             Value::Map(entries) => Self::Dict(entries),
-            Value::Instance(instance) => Self::of_instance(instance).unwrap_or(Self::Other),
-            Value::Complex(..) | Value::Exception(_) => Self::Other,
+            Value::Instance(instance) => Self::of_instance(instance).unwrap_or(Self::Unfit(OTHER)),
+            Value::Complex(..) | Value::Exception(_) => Self::Unfit(OTHER),
         }
     }
 
     /// Returns the text, if this is one.
     pub(super) fn text(self) -> Option<&'a str> {
         if let Self::Scalar("VARCHAR", Cow::Borrowed(text)) = self { Some(text) } else { None }
+    }
+
+    /// Returns the cell of a key of a dict.
+    pub(super) fn of_key(key: &'a Value) -> Self {
+        let cell = Self::of(key);
+        let is_simple = matches!(cell, Self::Number(_) | Self::Scalar(..));
+        if is_simple { cell } else { Self::Unfit("unsupported key") }
     }
 
     const fn float(float: f64) -> Self {
@@ -103,7 +110,7 @@ impl<'a> Cell<'a> {
             "datetime.time" => Some(Self::Unfit(UNKNOWN_ZONE)),
             "fractions.Fraction" => Some(Self::Unfit("Fraction")),
             "Fraction" if instance.module == "fractions" => Some(Self::Unfit("Fraction")),
-            COMPUTED_DEFAULT => Some(Self::Unfit("default that the class computes")),
+            COMPUTED_DEFAULT => Some(Self::Unfit(COMPUTED)),
             name if NUMPY_NUMBERS.contains(&name) => numpy_number(instance),
             _ if instance.module == common::MODULE => None,
             // The export marks each part that is no attribute with `$`.
@@ -117,6 +124,21 @@ impl<'a> Cell<'a> {
 pub(super) fn attributes(instance: &Instance) -> impl Iterator<Item = (&str, &Value)> {
     let all = instance.fields.iter().chain(&instance.uncompared);
     all.map(|(name, value)| (name.as_str(), value)).filter(|(_, value)| !is_mapping(value))
+}
+
+/// Returns the items of a set in an order that does not depend on how the set was built.
+pub(super) fn sorted(items: &[Value]) -> Vec<&Value> {
+    let order = |item: &Value| {
+        let cell = Cell::of(item);
+        if let Cell::Number(number) = cell {
+            let text = number.text(NumberType::HugeInt);
+            return (text.parse().unwrap_or_default(), text);
+        }
+        (0.0, cell.text().map_or_else(|| to_complete_json(item.clone()), String::from))
+    };
+    let mut keyed: Vec<((f64, String), &Value)> = items.iter().map(|it| (order(it), it)).collect();
+    keyed.sort_by(|(a, _), (b, _)| a.0.total_cmp(&b.0).then_with(|| a.1.cmp(&b.1)));
+    keyed.into_iter().map(|(_, item)| item).collect()
 }
 
 /// Returns the dotted path of each `SortedDict` that attributes lead to.

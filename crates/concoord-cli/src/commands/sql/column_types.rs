@@ -18,7 +18,7 @@ use super::numbers::Numbers;
 /// Maximum columns of a table. Also the maximum fields of all structs in one column.
 pub(super) const FIELDS_MAX: usize = 1000;
 
-/// Maximum levels of lists and structs in a column. Deeper values are JSON.
+/// Maximum levels of lists and structs in a column. Deeper values have no type.
 const DEPTH_MAX: usize = 10;
 
 /// A longer tuple is a list.
@@ -60,7 +60,6 @@ pub(super) enum Type {
         keys: Box<Place>,
         values: Box<Place>,
     },
-    Json,
     /// No type of DuckDB holds all values exactly.
     Mixed,
 }
@@ -85,7 +84,6 @@ enum Shape {
     Tuple(usize),
     Struct,
     Map,
-    Json,
     Mixed,
 }
 
@@ -146,13 +144,14 @@ impl Place {
         all
     }
 
-    /// Returns the places of the parts of the values, but not of the keys of a map.
+    /// Returns the places of the parts of the values.
     pub(super) fn parts(&self) -> Vec<&Self> {
         match &self.r#type {
-            Type::List(items) | Type::Map { values: items, .. } => vec![&**items],
+            Type::List(items) => vec![&**items],
+            Type::Map { keys, values } => vec![&**keys, &**values],
             Type::Tuple(items) => items.iter().collect(),
             Type::Struct(it) => it.fields.places().collect(),
-            Type::Null | Type::Number(_) | Type::Scalar(_) | Type::Json | Type::Mixed => Vec::new(),
+            Type::Null | Type::Number(_) | Type::Scalar(_) | Type::Mixed => Vec::new(),
         }
     }
 
@@ -170,15 +169,26 @@ impl Place {
     /// Turns a struct into a map.
     pub(super) fn make_map(&mut self) {
         let Type::Struct(it) = &self.r#type else { return };
-        let key_type = if it.fields.0.is_empty() { Type::Null } else { Type::Scalar("VARCHAR") };
-        let keys = Box::new(Self { r#type: key_type, kinds: Kinds::default() });
+        let mut keys = Box::<Self>::default();
+        if !it.fields.0.is_empty() {
+            let object = self.kinds.examples().next().map_or("", |(_, object)| object);
+            keys.add_cell(Cell::of(&"".into()), 0, &mut Row { object, has_new_field: false });
+        }
         self.r#type = Type::Map { keys, values: Box::new(Self::merged(it.fields.places())) };
     }
 
     fn add(&mut self, value: &Value, depth: usize, row: &mut Row<'_>) {
         let cell = Cell::of(value);
+        let has_parts =
+            matches!(cell, Cell::List(_) | Cell::Tuple(_) | Cell::Dict(_) | Cell::Instance(_));
+        let is_too_deep = has_parts && depth >= DEPTH_MAX;
+        let cell = if is_too_deep { Cell::Unfit("value below ten levels") } else { cell };
+        self.add_cell(cell, depth, row);
+    }
+
+    fn add_cell(&mut self, cell: Cell<'_>, depth: usize, row: &mut Row<'_>) {
         self.kinds.add(&cell, row.object);
-        self.widen(Shape::of(&cell, depth));
+        self.widen(Shape::of(&cell));
         match (&mut self.r#type, cell) {
             (Type::Number(numbers), Cell::Number(number)) => numbers.add(number),
             (Type::List(place), Cell::List(items) | Cell::Tuple(items)) => {
@@ -194,26 +204,18 @@ impl Place {
                 it.add(text_entries(entries), depth, row);
             }
             (Type::Map { keys, values }, Cell::Instance(instance)) => {
-                for (_, value) in attributes(instance) {
-                    keys.widen(Shape::Scalar("VARCHAR"));
+                for (name, value) in attributes(instance) {
+                    keys.add_cell(Cell::Scalar("VARCHAR", name.into()), 0, row);
                     values.add(value, depth + 1, row);
                 }
             }
             (Type::Map { keys, values }, Cell::Dict(entries)) => {
                 for (key, value) in entries {
-                    keys.add_key(key, row);
+                    keys.add_cell(Cell::of_key(key), 0, row);
                     values.add(value, depth + 1, row);
                 }
             }
             _ => {}
-        }
-    }
-
-    fn add_key(&mut self, key: &Value, row: &mut Row<'_>) {
-        if matches!(Cell::of(key), Cell::Number(_) | Cell::Scalar(..)) {
-            self.add(key, 0, row);
-        } else {
-            self.r#type = Type::Mixed;
         }
     }
 
@@ -331,7 +333,6 @@ impl Type {
             Shape::Tuple(length) => Self::Tuple(vec![Place::default(); length]),
             Shape::Struct => Self::Struct(Box::default()),
             Shape::Map => Self::Map { keys: Box::default(), values: Box::default() },
-            Shape::Json => Self::Json,
             Shape::Mixed => Self::Mixed,
         }
     }
@@ -345,21 +346,18 @@ impl Type {
             Self::Tuple(items) => Shape::Tuple(items.len()),
             Self::Struct(_) => Shape::Struct,
             Self::Map { .. } => Shape::Map,
-            Self::Json => Shape::Json,
             Self::Mixed => Shape::Mixed,
         }
     }
 }
 
 impl Shape {
-    fn of(cell: &Cell<'_>, depth: usize) -> Self {
+    fn of(cell: &Cell<'_>) -> Self {
         match cell {
             Cell::Null => Self::Null,
             Cell::Number(_) => Self::Number,
             Cell::Scalar(name, _) => Self::Scalar(name),
             Cell::Unfit(_) => Self::Mixed,
-            Cell::Other => Self::Json,
-            _ if depth >= DEPTH_MAX => Self::Json,
             Cell::Tuple(items) if (2..=TUPLE_ITEMS_MAX).contains(&items.len()) => {
                 Self::Tuple(items.len())
             }

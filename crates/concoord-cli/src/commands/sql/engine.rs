@@ -3,7 +3,8 @@
 //! The standard input of that process is a socket, over which each side sends lines of JSON. The
 //! command sends the [`Task`]. Python checks the query first, so that a mistake is reported before any
 //! data is copied. Python then sends the text whose tables it needs, and the command answers with
-//! their files. `_tools/sql_command.py` is the other side.
+//! their files. Python ends if the socket is closed.
+//! `_tools/sql_command.py` is the other side.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -67,9 +68,8 @@ impl Engine {
         let mut request = String::new();
         drop(BufReader::new(&socket).read_line(&mut request));
         if let Ok(text) = serde_json::from_str::<String>(&request) {
-            drop(row_files::send(&copy(&text)?, socket.as_fd()));
+            row_files::send(&copy(&text)?, socket.as_fd()).map_err(Failure::failed)?;
         }
-        drop(socket);
         let status = engine.0.wait().map_err(Failure::failed)?;
         match status.code() {
             Some(0) => Ok(0),

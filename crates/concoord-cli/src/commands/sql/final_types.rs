@@ -25,6 +25,8 @@ impl Fields {
     /// Makes the names and types final. Returns false if the rows that were written so far may not
     /// fit them, and so must be written again.
     pub(super) fn finish(&mut self) -> bool {
+        // A value of a class such as a logger is no attribute, unless some instance has assigned it.
+        self.0.retain(|_, it| !it.place.kinds.are_computed());
         let mut rows_fit = true;
         let mut names = self.distinct_names();
         for (field, name) in self.0.values_mut().zip(&names) {
@@ -67,19 +69,16 @@ impl Place {
     fn finish(&mut self) -> bool {
         self.choose_container();
         match &mut self.r#type {
-            Type::Null | Type::Scalar(_) | Type::Json | Type::Mixed => true,
+            Type::Null | Type::Scalar(_) | Type::Mixed => true,
             Type::Number(numbers) => numbers.were_written_alike(),
             Type::List(items) => items.finish(),
             Type::Tuple(items) => items.iter_mut().fold(true, |fit, item| item.finish() & fit),
             Type::Struct(it) => {
+                let rows_fit = it.fields.finish();
                 // A struct needs a field.
                 it.shows_class |= it.fields.0.is_empty();
                 it.shows_class &= it.fields.position(CLASS_FIELD, 0).is_none();
-                it.fields.finish() && !it.shows_class
-            }
-            Type::Map { keys, .. } if keys.is_mixed() => {
-                self.r#type = Type::Json;
-                false
+                rows_fit && !it.shows_class
             }
             Type::Map { keys, values } => keys.finish() & values.finish(),
         }
@@ -125,7 +124,7 @@ impl Place {
                 format!("MAP(VARCHAR, {})", values.sql())
             }
             Type::Map { keys, values } => format!("MAP({}, {})", keys.sql(), values.sql()),
-            Type::Json | Type::Mixed => "JSON".into(),
+            Type::Mixed => "JSON".into(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Counts the kinds of the values at one place of the rows, to explain a mixture.
 
-use super::cells::Cell;
+use super::cells::{COMPUTED, Cell};
 use super::numbers::{DECIMAL, FLOAT, LONG_DECIMAL, LONG_INT};
 
 /// The kinds in the order in which they first occurred.
@@ -47,6 +47,11 @@ impl Kinds {
     /// Returns whether exactly one value was counted.
     pub(super) fn is_first(&self) -> bool {
         matches!(self.0.as_slice(), [Kind { count: 1, .. }])
+    }
+
+    /// Returns whether all values are defaults that only their class can compute.
+    pub(super) fn are_computed(&self) -> bool {
+        matches!(self.0.as_slice(), [Kind { name: COMPUTED, .. }])
     }
 
     /// Returns each kind with the name of an object that has such a value.
@@ -97,7 +102,6 @@ pub(super) fn kind_of(cell: &Cell<'_>) -> Option<&'static str> {
         Cell::Tuple(_) => "tuple",
         Cell::Dict(_) => "dict",
         Cell::Instance(_) => "instance",
-        Cell::Other => "other value",
     })
 }
 
@@ -107,6 +111,6 @@ fn family_of(cell: &Cell<'_>) -> Option<&'static str> {
         Cell::Number(_) => Some("number"),
         Cell::List(_) | Cell::Tuple(_) => Some("list"),
         Cell::Dict(_) | Cell::Instance(_) => Some("struct"),
-        Cell::Scalar(..) | Cell::Other => kind_of(cell),
+        Cell::Scalar(..) => kind_of(cell),
     }
 }

@@ -20,19 +20,23 @@ const NAME_CHARS_MAX: usize = 80;
 /// A column that is mixed, or that has a mixed field.
 pub(super) struct MixedColumn {
     attribute: String,
+    /// The name under which queries get the values, whose mixed parts are JSON.
+    json_name: String,
     /// The name of the column that marks the odd rows.
     pub(super) odd_name: String,
 }
 
-/// A column or a field without an SQL type.
+/// What `copied_tables.py` gets to know about such a column.
 #[derive(Serialize)]
-pub(super) struct Mixture {
+pub(super) struct Mixture<'a> {
     /// The name that queries can't use.
-    name: String,
+    name: &'a str,
     /// The column of the rows that has the values.
-    column: String,
-    is_field: bool,
-    odd_column: String,
+    column: &'a str,
+    json_column: &'a str,
+    odd_column: &'a str,
+    /// For a struct, the fields that queries can use.
+    good_fields: Vec<&'a str>,
     message: String,
 }
 
@@ -40,110 +44,123 @@ impl MixedColumn {
     /// Finds these columns among the final columns of a table.
     pub(super) fn all_in(columns: &Fields) -> Vec<Self> {
         let mixed = Vec::from_iter(columns.0.iter().filter(|(_, it)| it.place.has_mixture()));
-        let taken = columns.0.values().flat_map(|it| [&it.name].into_iter().chain(&it.json_name));
-        let mut names = Vec::from_iter(taken.cloned());
+        let mut names = Vec::from_iter(columns.0.values().map(|it| it.name.clone()));
         let count = names.len();
-        names.extend(mixed.iter().map(|(_, it)| format!("{}_odd", it.name)));
-        let named = mixed.into_iter().zip(distinct(names).into_iter().skip(count));
-        named.map(|((it, _), odd_name)| Self { attribute: it.clone(), odd_name }).collect()
+        for (_, column) in &mixed {
+            names.extend(["json", "odd"].map(|suffix| format!("{}_{suffix}", column.name)));
+        }
+        let names = distinct(names).split_off(count);
+        let column = |((attribute, _), [json_name, odd_name]): ((&String, _), &[String; 2])| Self {
+            attribute: attribute.clone(),
+            json_name: json_name.clone(),
+            odd_name: odd_name.clone(),
+        };
+        mixed.into_iter().zip(names.as_chunks::<2>().0).map(column).collect()
     }
 
-    /// Returns the mixtures in this column of a table.
-    pub(super) fn mixtures(&self, table: &str, columns: &Fields) -> Vec<Mixture> {
-        let Some(column) = columns.0.get(&self.attribute) else { return Vec::new() };
-        let mut refused = Vec::new();
-        find_refused(column, "", &mut refused);
-        let mixture = |(outer, field): (String, &Field)| Mixture {
-            name: field.name.clone(),
-            column: column.written_name().into(),
-            is_field: !outer.is_empty(),
-            odd_column: self.odd_name.clone(),
-            message: self.message(table, &outer, field),
-        };
-        refused.into_iter().map(mixture).collect()
+    /// Describes this column of a table.
+    pub(super) fn mixture<'a>(&'a self, table: &str, columns: &'a Fields) -> Option<Mixture<'a>> {
+        let column = columns.0.get(&self.attribute)?;
+        let mut good_fields = Vec::new();
+        if let Type::Struct(it) = &column.place.r#type {
+            let good = it.fields.0.values().filter(|it| !it.place.has_mixture());
+            good_fields.extend(good.map(|it| it.name.as_str()));
+        }
+        Some(Mixture {
+            name: &column.name,
+            column: column.written_name(),
+            json_column: &self.json_name,
+            odd_column: &self.odd_name,
+            good_fields,
+            message: self.message(table, column),
+        })
     }
 
     /// Names the kinds of the odd values that a row has in this column, if it has any.
     pub(super) fn odd_values(&self, columns: &Fields, row: &[(&str, &Value)]) -> Option<String> {
         let (_, value) = row.iter().find(|(attribute, _)| *attribute == self.attribute)?;
         let mut found = BTreeSet::new();
-        find_odd(&columns.0.get(&self.attribute)?.place, value, "", &mut found);
+        find_odd(&columns.0.get(&self.attribute)?.place, Cell::of(value), "", &mut found);
         (!found.is_empty()).then(|| Vec::from_iter(found).join(", "))
     }
 
-    /// `outer` is the path of the struct that has the field, with a dot at its end.
-    fn message(&self, table: &str, outer: &str, field: &Field) -> String {
-        let mut place = &field.place;
+    /// Explains the first mixed place of the column.
+    fn message(&self, table: &str, column: &Field) -> String {
+        let mut place = &column.place;
+        let mut path = vec![table, column.name.as_str()];
+        let mut json_path = vec![self.json_name.as_str()];
         let mut subject = "values";
-        while !place.is_mixed()
-            && let Some(part) = place.parts().into_iter().find(|it| it.has_mixture())
-        {
-            place = part;
+        while let Some(part) = place.parts().into_iter().find(|it| it.has_mixture()) {
             subject = "items";
+            if let Type::Struct(it) = &place.r#type
+                && let Some(field) = it.fields.0.values().find(|it| it.place.has_mixture())
+            {
+                path.push(&field.name);
+                json_path.push(field.written_name());
+                subject = "values";
+            }
+            place = part;
         }
         let examples = place.kinds.examples().map(|(kind, object)| {
             format!("{kind} in object {:?}", String::from_iter(object.chars().take(NAME_CHARS_MAX)))
         });
+        let odd = quoted(&self.odd_name);
         format!(
-            "no SQL type holds all {subject} of {table}.{outer}{} exactly: {}.\n\
-             This query finds the odd objects: SELECT * FROM {} WHERE {} IS NOT NULL\n\
-             Correct them, or use {outer}{}, which has the values as JSON.",
-            field.name,
+            "no SQL type holds all {subject} of {} exactly: {}.\n\
+             This query finds the odd objects: \
+             SELECT object_name, {odd} FROM {} WHERE {odd} IS NOT NULL\n\
+             Correct them, or use {}, which has the values as JSON.",
+            path.join("."),
             Vec::from_iter(examples).join(", "),
             quoted(table),
-            quoted(&self.odd_name),
-            field.written_name(),
+            json_path.join("."),
         )
     }
 }
 
-/// Collects this field or the fields in it that are JSON, each with the path of its struct.
-fn find_refused<'a>(field: &'a Field, outer: &str, found: &mut Vec<(String, &'a Field)>) {
-    if field.json_name.is_some() {
-        found.push((outer.into(), field));
-        return;
-    }
-    let path = format!("{outer}{}.", field.name);
-    let mut places = vec![&field.place];
-    while let Some(place) = places.pop() {
-        if let Type::Struct(it) = &place.r#type {
-            it.fields.0.values().for_each(|inner| find_refused(inner, &path, found));
-        } else {
-            places.extend(place.parts());
-        }
-    }
-}
-
 /// Collects the kinds of the odd parts of a value. `name` is the innermost field, if any.
-fn find_odd(place: &Place, value: &Value, name: &str, found: &mut BTreeSet<String>) {
-    let cell = Cell::of(value);
+fn find_odd(place: &Place, cell: Cell<'_>, name: &str, found: &mut BTreeSet<String>) {
     if place.is_mixed() {
         if let Some(kind) = kind_of(&cell).filter(|kind| place.kinds.is_odd(kind)) {
             found.insert(if name.is_empty() { kind.into() } else { format!("{name}: {kind}") });
         }
         return;
     }
-    let named: Vec<_> = match (&place.r#type, cell) {
+    let mut visit = |part: &Place, value: &Value| find_odd(part, Cell::of(value), name, found);
+    match (&place.r#type, cell) {
         (Type::List(part), Cell::List(items) | Cell::Tuple(items)) => {
-            return items.iter().for_each(|item| find_odd(part, item, name, found));
+            items.iter().for_each(|item| visit(part, item));
         }
         (Type::Tuple(parts), Cell::Tuple(items)) => {
-            return parts.iter().zip(items).for_each(|(it, item)| find_odd(it, item, name, found));
-        }
-        (Type::Map { values, .. }, Cell::Dict(entries)) => {
-            return entries.iter().for_each(|(_, value)| find_odd(values, value, name, found));
+            parts.iter().zip(items).for_each(|(part, item)| visit(part, item));
         }
         (Type::Map { values, .. }, Cell::Instance(it)) => {
-            return attributes(it).for_each(|(_, value)| find_odd(values, value, name, found));
+            attributes(it).for_each(|(_, value)| visit(values, value));
         }
-        (Type::Struct(_), Cell::Dict(entries)) => text_entries(entries).collect(),
-        (Type::Struct(_), Cell::Instance(instance)) => attributes(instance).collect(),
-        _ => return,
-    };
-    let Type::Struct(it) = &place.r#type else { return };
-    for (name, value) in named {
-        if let Some(field) = it.fields.0.get(name) {
-            find_odd(&field.place, value, &field.name, found);
+        (Type::Map { keys, values }, Cell::Dict(entries)) => {
+            for (key, value) in entries {
+                find_odd(keys, Cell::of_key(key), name, found);
+                find_odd(values, Cell::of(value), name, found);
+            }
+        }
+        (Type::Struct(it), Cell::Dict(entries)) => {
+            find_odd_fields(&it.fields, text_entries(entries), found);
+        }
+        (Type::Struct(it), Cell::Instance(instance)) => {
+            find_odd_fields(&it.fields, attributes(instance), found);
+        }
+        _ => {}
+    }
+}
+
+fn find_odd_fields<'a>(
+    fields: &Fields,
+    values: impl Iterator<Item = (&'a str, &'a Value)>,
+    found: &mut BTreeSet<String>,
+) {
+    for (name, value) in values {
+        if let Some(field) = fields.0.get(name) {
+            find_odd(&field.place, Cell::of(value), &field.name, found);
         }
     }
 }

@@ -10,6 +10,9 @@ pub(super) const LONG_DECIMAL: &str = "Decimal with many digits";
 /// Maximum digits of DuckDB's `DECIMAL`.
 const DIGITS_MAX: u64 = 38;
 
+/// A `DECIMAL` with fewer digits has 64 bits, in which a product could overflow.
+const DIGITS_MIN: u64 = 19;
+
 /// A double holds each integer up to this one.
 const DOUBLE_INT_MAX: u128 = 1 << f64::MANTISSA_DIGITS;
 
@@ -56,8 +59,8 @@ pub(super) enum NumberType {
     BigInt,
     HugeInt,
     Double,
-    /// A decimal with this many digits after the point.
-    Decimal(u64),
+    /// A decimal with this many digits in all, and this many after the point.
+    Decimal(u64, u64),
 }
 
 impl Numbers {
@@ -93,7 +96,10 @@ impl Numbers {
 
     /// Returns `None` if no type orders and compares all numbers as Python does.
     pub(super) fn sql_type(&self) -> Option<NumberType> {
-        let decimal = self.digits.fit_decimal().then_some(NumberType::Decimal(self.digits.scale));
+        // With more digits than needed, DuckDB would round when it combines two such types.
+        let Digits { whole, scale } = self.digits;
+        let width = whole.saturating_add(scale).max(DIGITS_MIN);
+        let decimal = self.digits.fit_decimal().then_some(NumberType::Decimal(width, scale));
         let (least, greatest) = self.ints.unwrap_or_default();
         if self.has_decimals {
             // In Python, 0.1 differs from Decimal("0.1").
@@ -115,7 +121,7 @@ impl Numbers {
     pub(super) fn were_written_alike(&self) -> bool {
         match self.sql_type() {
             Some(NumberType::Boolean) => true,
-            Some(NumberType::Decimal(_)) => !self.has_bools && self.floats.is_none(),
+            Some(NumberType::Decimal(..)) => !self.has_bools && self.floats.is_none(),
             Some(NumberType::BigInt | NumberType::HugeInt | NumberType::Double) => !self.has_bools,
             None => false,
         }
@@ -135,8 +141,7 @@ impl Display for NumberType {
             Self::BigInt => f.write_str("BIGINT"),
             Self::HugeInt => f.write_str("HUGEINT"),
             Self::Double => f.write_str("DOUBLE"),
-            // With fewer digits, a product could overflow.
-            Self::Decimal(scale) => write!(f, "DECIMAL({DIGITS_MAX},{scale})"),
+            Self::Decimal(width, scale) => write!(f, "DECIMAL({width},{scale})"),
         }
     }
 }
@@ -148,7 +153,7 @@ impl Number<'_> {
             (Self::Bool(truth), NumberType::Boolean) => truth.to_string(),
             (Self::Bool(truth), _) => u8::from(truth).to_string(),
             (Self::Int(int), _) => int.to_string(),
-            (Self::Float(float), NumberType::Decimal(_)) => plain_float(float),
+            (Self::Float(float), NumberType::Decimal(..)) => plain_float(float),
             (Self::Float(float), _) => format!("{float:?}"),
             (Self::Decimal(text), _) if !text.contains(['E', 'e']) => text.into(),
             (Self::Decimal(text), _) => {

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use concoord::Value;
 use concoord_json::to_complete_json;
 
-use super::cells::{Cell, attributes};
+use super::cells::{COMPUTED, Cell, attributes, sorted};
 use super::column_types::{Fields, Place, Type, text_entries};
 use super::final_types::CLASS_FIELD;
 use super::numbers::{Number, NumberType};
@@ -21,6 +21,9 @@ impl Fields {
         to.push(b'{');
         for (at, (attribute, value)) in values.enumerate() {
             let field = self.position(attribute, at).and_then(|at| self.0.get_index(at));
+            if field.is_none() && matches!(Cell::of(value), Cell::Unfit(COMPUTED)) {
+                continue;
+            }
             let (_, field) = field.ok_or_else(changed)?;
             write_key(field.written_name(), to)?;
             match field.json_name {
@@ -43,7 +46,6 @@ impl Place {
         match (&self.r#type, Cell::of(value)) {
             // The rows with a mixed place are written again.
             (_, Cell::Null) | (Type::Mixed, _) => to.write_all(b"null"),
-            (Type::Json, _) => write_json(value, to),
             (Type::Number(numbers), Cell::Number(number)) => match (numbers.sql_type(), number) {
                 (None, _) => to.write_all(b"null"),
                 (Some(NumberType::BigInt), Number::Int(int)) => {
@@ -53,6 +55,11 @@ impl Place {
                 (Some(column), _) => write_text(&number.text(column), to),
             },
             (Type::Scalar(_), Cell::Scalar(_, text)) => write_text(&text, to),
+            (Type::List(place), Cell::List(items))
+                if matches!(value, Value::Set(_) | Value::FrozenSet(_)) =>
+            {
+                write_items(sorted(items).into_iter().map(|item| (&**place, item)), to)
+            }
             (Type::List(place), Cell::List(items) | Cell::Tuple(items)) => {
                 write_items(items.iter().map(|item| (&**place, item)), to)
             }

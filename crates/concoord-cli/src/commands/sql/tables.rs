@@ -133,7 +133,7 @@ impl<'a> Tables<'a> {
         for table in self.all_mut().filter(|table| table.is_wanted) {
             let file = table.file.take().map_or_else(RowFile::new, Ok)?;
             let mixtures =
-                table.mixed.iter().flat_map(|it| it.mixtures(&table.name, &table.fields));
+                table.mixed.iter().filter_map(|it| it.mixture(&table.name, &table.fields));
             described.push(json!({
                 "name": table.name,
                 "columns": table.columns(),
