@@ -87,7 +87,7 @@ class Loan:
 
     RATE = 2
     kind: ClassVar[str] = "book"
-    log = logging.getLogger("loans")
+    log: ClassVar = logging.getLogger("loans")
     shelf = "main"
 
     def __init__(self, days=1):

@@ -76,15 +76,24 @@ class Trip:
         self.queue = collections.deque([1, 2], maxlen=3)
         self.users = collections.OrderedDict({"ann@example.org": True, 7: Level.GOLD})
         self.meter = Meter(self)
+        self.rooms = [concoord.SortedDict({0: [1, 2]}), self.seats]
         seat = Seat(4)
         self.messages = concoord.SortedDict({0: "hi", 1: {"seat": seat, "all": [seat]}, 2: (1, 2)})
 
-    def assign(self, keys, value):
-        _assign(self, keys, value)
+    def change(self, assigned, deleted):
+        for keys, value in assigned:
+            _assign(self, keys, value)
+        found = [(self.value_at(keys[:-1]), keys[-1]) for keys in deleted]
+        for holder, key in sorted(found, key=lambda it: -it[1] if type(it[1]) is int else 0):
+            del holder[key]
         vars(self.meter).pop("shown", None)
 
-    def delete(self, keys):
-        del functools.reduce(_part, keys[:-1], self)[keys[-1]]
+    def item_types(self, keys):
+        """Return the names of the types in a list, a set or the values of a dict, without None."""
+        value = self.value_at(keys)
+        items = value.values() if isinstance(value, dict) else value
+        is_uniform = isinstance(value, (dict, list, set, collections.deque))
+        return {type(it).__name__ for it in items if it is not None} if is_uniform else set()
 
     def value_at(self, keys):
         return functools.reduce(_part, keys, self)

@@ -134,6 +134,7 @@ class Access(enum.Flag):
 
 class Box:
     shared = 1
+    _key = "size"
     options = {"size": 1}  # noqa: RUF012
 
     @functools.cached_property
@@ -367,9 +368,58 @@ def test_default_of_the_class_is_overridden_for_one_object(db: LocalObjects) -> 
         concoord.edit(box, {"shared": 2})
         concoord.edit(box, {"shared": 3}, expect={"shared": 1})
     assert box.ask("'shared' not in vars(self)")
-    concoord.edit(box, {"shared": "2", "options.size": 2}, expect={"shared": 1})
+    with pytest.raises(LookupError, match="leads into the default of 'options'"):
+        concoord.edit(box, {"options.size": 2})
+    concoord.edit(box, {"shared": "2", "options": {"size": 2}}, expect={"shared": 1})
     assert box.ask("self.shared, self.options") == (2, {"size": 2})
     assert (Box.shared, Box.options) == (1, {"size": 1})
+
+
+def test_edit_shows_no_value_of_the_class_body(db: LocalObjects) -> None:
+    box = box_with(db, "None")
+    for path, words in ("_key", "does not exist"), ("options", "still has the default"):
+        with pytest.raises(ConflictError, match=words) as raised:
+            concoord.edit(box, {"data": 1}, expect={path: ""})
+        assert "size" not in str(raised.value)
+    with pytest.raises(LookupError):
+        concoord.edit(box, {"_key": ""})
+    (shown,) = box._concoord_edit({"changes": {"options": {}}, "show": True})
+    assert shown["old"] == "(the default)"
+
+
+def test_refused_edit_restores_a_list_before_the_items_in_it(db: LocalObjects) -> None:
+    box = box_with(db, "[{'notes': concoord.SortedDict({5: [n]})} for n in (0, 1)]")
+    with pytest.raises(TypeError, match="contains a SortedDict"):
+        concoord.edit(box, {"data.1.notes.5.0": 7}, delete=["data.0"])
+    assert box.ask("[it['notes'][5] for it in self.data]") == [[0], [1]]
+
+
+def test_deletions_through_a_shared_list_name_its_earlier_items(db: LocalObjects) -> None:
+    box = box_with(db, "[['a'], ['b'], ['c', 'd']]")
+    box.run("self.far = {'a': {'b': self.data}}")
+    with pytest.raises(ValueError, match="which share a value"):
+        concoord.edit(box, delete=["far.a.b.0", "data.0"])
+    concoord.edit(box, delete=["far.a.b.0", "data.1", "alias.2.0"])
+    assert box.ask("self.data, self.data is self.far['a']['b']") == ([["d"]], True)
+
+
+@pytest.mark.parametrize("changes", [{"data.cents": 2}, {"data": None, "alias": None}])
+def test_edit_drops_no_sorted_dict_in_a_cache(db: LocalObjects, changes: Any) -> None:
+    box = box_with(db, "Doubling(1)")
+    box.run("vars(self.data)['double'] = concoord.SortedDict(a=1)")
+    with pytest.raises(TypeError, match="contains a SortedDict"):
+        concoord.edit(box, changes)
+    assert box.ask("self.data.cents, dict(self.data.double)") == (1, {"a": 1})
+
+
+def test_new_key_takes_the_type_of_the_other_values(db: LocalObjects) -> None:
+    box = box_with(db, "{'tea': decimal.Decimal(2)}")
+    expected = repr({"gin": decimal.Decimal("3.5"), "rum": decimal.Decimal(4)})
+    assert repr(typed_texts.convert("{'gin': 3.5, 'rum': 4}", dict(box.data))) == expected
+    with pytest.raises(TypeError, match="change_types"):
+        concoord.edit(box, {"data": {"code": "007"}})
+    concoord.edit(box, {"data": {"gin": 3.5, "rum": 4}})
+    assert box.ask("repr(self.data)") == expected
 
 
 def test_edit_empties_the_caches_on_its_path(db: LocalObjects) -> None:

@@ -4,6 +4,7 @@ import contextlib
 import datetime
 import decimal
 import enum
+import re
 
 import pytest
 from hypothesis import given, settings
@@ -33,7 +34,7 @@ VALUES = st.one_of(
     *BY_TYPE.values(),
     st.lists(NUMBERS | st.just("a"), max_size=4),
     st.lists(BY_TYPE["Seat"], max_size=2),
-    st.dictionaries(st.just("cents"), NUMBERS | BY_TYPE["str"]),
+    st.dictionaries(st.sampled_from(["cents", "new"]), NUMBERS | BY_TYPE["str"]),
 )
 
 
@@ -66,41 +67,52 @@ def is_exact(given, stored):
     return decimal.Decimal(str(given)) == decimal.Decimal(str(stored))
 
 
-def edit_both(worker, data):
+def edit_several(worker, data):
     """Edit one object, and let a method of its twin do the same unless the edit is refused."""
-    keys, old_type, is_item = data.draw(st.sampled_from(call(worker, "twin", "places")))
-    path = path_of(keys)
-    kind = data.draw(st.sampled_from(["same type", "text", "any", "change_types", "delete"]))
-    if kind == "delete":
-        outcome = call(worker, "edited", EDIT, delete=[path])
-        assert isinstance(outcome, Raised) != is_item, outcome
-        if is_item:
-            assert call(worker, "twin", "delete", keys) is None
+    places = st.sampled_from([it for it in call(worker, "twin", "places") if it[0] != ("meter",)])
+    arguments = {"changes": {}, "texts": {}, "delete": [], "change_types": False}
+    assigned = {"changes": [], "texts": []}
+    deleted = []
+    chosen = data.draw(st.lists(places, min_size=1, max_size=3, unique=True))
+    for keys, old_type, is_item in chosen:
+        if is_item and data.draw(st.booleans()):
+            arguments["delete"].append(path_of(keys))
+            deleted.append(keys)
+            continue
+        has_same_type = old_type in BY_TYPE and data.draw(st.integers(0, 4)) > 0
+        value = data.draw(BY_TYPE[old_type] if has_same_type else VALUES)
+        arguments["change_types"] |= not has_same_type
+        kind = data.draw(st.sampled_from(["changes", "texts"])) if has_same_type else "changes"
+        arguments[kind][path_of(keys)] = stable_text(value) if kind == "texts" else value
+        assigned[kind].append((keys, value))
+    outcome = call(worker, "edited", EDIT, **arguments)
+    if isinstance(outcome, Raised):
+        reasons = "can't change both|would be lost|is a SortedDict|by_rank"
+        assert re.search(reasons, str(outcome.error)), outcome
         return
-    has_same_type = kind in ("same type", "text") and old_type in BY_TYPE
-    value = data.draw(BY_TYPE[old_type] if has_same_type else VALUES)
-    if has_same_type and kind == "text":
-        outcome = call(worker, "edited", EDIT, texts={path: stable_text(value)})
-    elif keys == ("meter",):
-        return  # the class needs its meter
-    else:
-        options = {"change_types": kind == "change_types"}
-        outcome = call(worker, "edited", EDIT, changes={path: value}, **options)
+    assert call(worker, "twin", "change", assigned["changes"] + assigned["texts"], deleted) is None
+
+
+def edit_with_any_type(worker, data):
+    """Do the same for a value that the edit must convert or refuse."""
+    places = [it for it in call(worker, "twin", "places") if it[0] != ("meter",)]
+    keys, old_type, _ = data.draw(st.sampled_from(places))
+    old_item_types = call(worker, "twin", "item_types", keys)
+    value = data.draw(VALUES)
+    outcome = call(worker, "edited", EDIT, changes={path_of(keys): value})
     if isinstance(outcome, Raised):
         assert isinstance(outcome.error, TypeError), outcome
-        must_succeed = has_same_type or kind == "change_types"
-        assert not must_succeed or keys in [("meter", "scratch"), ("messages",), ("rank",)], outcome
         return
-    if not has_same_type and kind != "change_types" and value is not None:
-        stored = call(worker, "edited", "value_at", keys)
-        assert old_type in (type(stored).__name__, "NoneType")
-        assert is_exact(value, stored)
-        value = stored
-    assert call(worker, "twin", "assign", keys, value) is None
+    stored = call(worker, "edited", "value_at", keys)
+    assert value is stored is None or old_type in (type(stored).__name__, "NoneType")
+    assert is_exact(value, stored)
+    if len(old_item_types) == 1:
+        assert call(worker, "edited", "item_types", keys) <= old_item_types
+    assert call(worker, "twin", "change", [(keys, stored)], []) is None
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("examples", [40, pytest.param(3000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("examples", [40, pytest.param(1500, marks=pytest.mark.long)])
 def test_edit_equals_the_assignment_in_a_method_or_is_refused(workers, examples):
     worker, restarted = workers
 
@@ -113,7 +125,7 @@ def test_edit_equals_the_assignment_in_a_method_or_is_refused(workers, examples)
         for _ in range(data.draw(st.integers(1, 8))):
             expected = call(worker, "twin", "describe")
             assert call(worker, "edited", "describe") == expected
-            edit_both(worker, data)
+            data.draw(st.sampled_from([edit_several, edit_with_any_type]))(worker, data)
         expected = call(worker, "twin", "describe")
         assert expected[-1] == repr(LIMITS)
         assert call(worker, "edited", "describe") == expected

@@ -2,12 +2,15 @@
 
 import asyncio
 import contextlib
+import collections
 import datetime
+import fractions
 import inspect
 import itertools
 import json
 import uuid
 
+import pydantic
 import pytest
 from receipts import Amount, Auditor, Buyer, Loan, Masked, Receipt, Slotted
 from support import frames
@@ -145,6 +148,31 @@ def test_path_that_no_object_can_have_is_an_error(db):
     for path in "notes.1", "due.year":
         with pytest.raises(TypeError, match=f"fields can't read '{path}'"):
             list(db.find(Loan, fields=[path]))
+
+
+class Rated:
+    rate = fractions.Fraction(1, 3)
+
+    def stamp(self):
+        import receipts
+
+        receipts._stamp(self)
+
+
+class Extended(pydantic.BaseModel, extra="allow"):
+    size: int = 1
+
+
+def test_default_or_extra_attribute_that_cannot_be_given_raises():
+    db = LocalObjects(Rated, Extended)
+    with pytest.raises(TypeError, match=r"the default of Rated\.rate can't be sent"):
+        concoord.fields(db.get(Rated))
+    assert not db.find(Rated, fields=["stamped"])
+    db.get(Extended, "a", colour="red")
+    for fields in True, ["colour"]:
+        with pytest.raises(TypeError, match="the extra attributes of the model Extended"):
+            db.find(Extended, fields=fields)
+    assert [it.fields for it in db.find(Extended, fields=["size", "other"])] == [{"size": 1}]
 
 
 def test_attribute_of_earlier_code_is_no_error(monkeypatch):
@@ -507,6 +535,14 @@ def test_default_needs_the_rights_for_a_constant_of_the_class(session_with):
         db = session_with(rights)
         assert concoord.fields(db.get(Loan, "a"))["shelf"] == "main"
         assert next(db.find(Loan, fields=["shelf"])).fields == {"shelf": "main"}
+
+
+def test_token_gets_an_item_of_a_deque(cluster, session_with):
+    loan = cluster.db.get(Loan, "queued")
+    loan.keep(collections.deque("ab"))
+    rows = list(session_with("read *, attributes *").find(Loan, "queued", fields=["kept.1"]))
+    concoord.remove(loan)
+    assert [it.fields for it in rows] == [{"kept.1": "b"}]
 
 
 def test_denial_names_the_missing_right(session_with):

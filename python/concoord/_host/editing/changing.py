@@ -6,6 +6,7 @@ frozen dataclass, is replaced by a changed copy. The cached properties of all ho
 
 from __future__ import annotations
 
+import collections
 import functools
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -20,11 +21,13 @@ if TYPE_CHECKING:
 
 
 class _Undo(NamedTuple):
-    """Takes back one change. It keeps no holder, which would then count as shared."""
+    """Takes back one change. It finds its holder by a route, since a kept one counts as shared."""
 
     route: list[Step]
     restore: Callable[[Any], None]
     """Takes the value at the end of the route."""
+    is_of_item: bool = False
+    """Whether the change is in the records of a `SortedDict`."""
 
 
 class Changes:
@@ -34,66 +37,82 @@ class Changes:
         """Begin an edit. `waits` has the timers and the parked calls of the object."""
         self._waits = waits
         self._undos: list[_Undo] = []
-        self._undos_of_items: list[_Undo] = []
         self._unshared: set[int] = set()
+        self.emptied: list[Any] = []
+        """The values that the edit has taken out of cached properties."""
 
     def replace(self, instance: Any, route: list[Step], value: Any) -> None:
         """Store a value at the end of a route."""
         *outer, last = route
         if outer and parts.is_immutable(routes.value_at(instance, outer)):
             copy = _changed_copy(routes.value_at(instance, outer), last, value)
+            self.emptied += parts.take_caches(copy).values()
             self.replace(instance, outer, copy)
-        elif not outer and issubclass(type(instance), tuple):
+            return
+        if not outer and issubclass(type(instance), tuple):
             raise TypeError("an object that is itself a tuple can't be edited")
-        else:
-            self._change(instance, outer, lambda it: _assign(it, last, value))
+        self._unshare(instance, outer)
+        holders = routes.values_on(instance, outer)
+        is_of_item = self._empty_caches(holders, outer)
+        self._undos.append(_Undo(outer, _assign(holders[-1], last, value), is_of_item))
+        _store_item(holders, outer)
 
-    def delete(self, instance: Any, route: list[Step]) -> None:
-        """Delete the item at the end of a route."""
-        self._change(instance, route[:-1], lambda it: _delete(it, route[-1].key))
+    def delete(self, instance: Any, deleted: list[list[Step]]) -> list[list[Step]]:
+        """Delete the items at the ends of these routes. Return the later route of each holder."""
+        for route in deleted:
+            self._unshare(instance, route[:-1])
+        # A deletion moves the later items of a list, so find all holders first.
+        found = [(routes.values_on(instance, route[:-1]), route) for route in deleted]
+        keys: dict[int, list[Any]] = collections.defaultdict(list)
+        last_holders = {}
+        for holders, route in found:
+            keys[id(holders[-1])].append(route[-1].key)
+            last_holders[id(holders[-1])] = holders[-1], self._empty_caches(holders, route)
+        for holder, is_of_item in last_holders.values():
+            self._delete_from(holder, keys[id(holder)], is_of_item=is_of_item)
+        for holders, route in found:
+            _store_item(holders, route)
+        return [
+            [_moved(step, holder, keys) for step, holder in zip(route[:-1], holders, strict=False)]
+            for holders, route in found
+        ]
 
     def finish(self) -> None:
         """End the edit. From now on, only the driver can restore the items of a `SortedDict`."""
-        self._undos_of_items.clear()
+        self._undos = [it for it in self._undos if not it.is_of_item]
 
     def put_back(self, instance: Any) -> None:
         """Undo the edit. No method may have changed the object since the edit."""
-        for undos in self._undos_of_items, self._undos:
-            for route, restore in reversed(undos):
-                restore(routes.value_at(instance, route))
+        for undo in reversed(self._undos):
+            undo.restore(routes.value_at(instance, undo.route))
 
-    def _change(
-        self, instance: Any, route: list[Step], change: Callable[[Any], Callable[[Any], None]]
-    ) -> None:
-        """Change the value at the end of a route. `change` returns the function that undoes it."""
-        if not route:
-            self._empty_caches(instance, route, self._undos)
-            self._undos.append(_Undo(route, change(instance)))
+    def _delete_from(self, holder: Any, keys: list[Any], *, is_of_item: bool) -> None:
+        if type(holder) is SortedDict:
+            old: dict[Any, Any] = {}
+            self._undos.append(_Undo([], lambda _: holder.update(old), is_of_item))
+            for key in keys:
+                old[key] = holder.pop(key)
             return
-        self._unshare(instance, route)
-        holders = routes.values_on(instance, route)
-        mapping_at = next((at for at, it in enumerate(holders) if type(it) is SortedDict), None)
-        for at, holder in enumerate(holders):
-            is_stored_apart = mapping_at is not None and at >= mapping_at
-            undos = self._undos_of_items if is_stored_apart else self._undos
-            self._empty_caches(holder, route[:at], undos)
-        undos.append(_Undo(route, change(holders[-1])))
-        if mapping_at is not None and mapping_at < len(route):
-            # Store the item now, so that a failure can still undo the edit.
-            holders[mapping_at][route[mapping_at].key] = holders[mapping_at + 1]
+        base = parts.container_of(type(holder))
+        items = parts.items_of(holder)
+        self._undos.append(_Undo([], lambda _: parts.set_items(holder, items), is_of_item))
+        for key in keys if base in parts.MAPPINGS else sorted(keys, reverse=True):
+            base.__delitem__(holder, key)
 
-    @staticmethod
-    def _empty_caches(holder: Any, route: list[Step], undos: list[_Undo]) -> None:
-        if caches := parts.take_caches(holder):
-            undos.append(_Undo(route, functools.partial(parts.put_caches_back, caches=caches)))
+    def _empty_caches(self, holders: list[Any], route: list[Step]) -> bool:
+        """Empty the caches of a route's holders. Return whether a `SortedDict` is among them."""
+        is_of_item = False
+        for at, holder in enumerate(holders):
+            is_of_item |= type(holder) is SortedDict
+            if caches := parts.take_caches(holder):
+                self.emptied += caches.values()
+                restore = functools.partial(parts.put_caches_back, caches=caches)
+                self._undos.append(_Undo(route[:at], restore, is_of_item))
+        return is_of_item
 
     def _unshare(self, instance: Any, route: list[Step]) -> None:
         """Make sure that only this object has the value at the end of a route."""
-        for at, step in enumerate(route):
-            if routes.is_default(routes.value_at(instance, route[:at]), step):
-                own = route[: at + 1]
-                self.replace(instance, own, routes.value_at(instance, own))
-        if not sharing.may_be_shared(instance, route):
+        if not route or not sharing.may_be_shared(instance, route):
             return
         values = routes.values_on(instance, route)
         # Each item of a `SortedDict` is loaded from its own record.
@@ -102,11 +121,24 @@ class Changes:
         before = sharing.Contents.of(instance)
         self._undos.append(_Undo([], before.put_into))
         try:
-            sharing.unshare(instance, values[-1], self._waits)
+            self.emptied += sharing.unshare(instance, values[-1], self._waits)
         except TypeError as error:
             advice = f"replace the whole attribute {route[0].key!r:.200}, or use a method"
             raise TypeError(f"{error}: {advice}") from None
         self._unshared.add(id(routes.value_at(instance, route)))
+
+
+def _store_item(holders: list[Any], route: list[Step]) -> None:
+    """Store a changed item of a `SortedDict` now, so that a failure can still undo the edit."""
+    if at := routes.item_start(holders):
+        holders[at - 1][route[at - 1].key] = holders[at]
+
+
+def _moved(step: Step, holder: Any, deleted: dict[int, list[Any]]) -> Step:
+    """Return a step after some deletions. `deleted` has their keys, by the ids of their holders."""
+    if step.is_attribute or parts.container_of(type(holder)) not in parts.SEQUENCES:
+        return step
+    return step._replace(key=step.key - sum(it < step.key for it in deleted.get(id(holder), ())))
 
 
 def _changed_copy(holder: Any, step: Step, value: Any) -> Any:
@@ -114,11 +146,9 @@ def _changed_copy(holder: Any, step: Step, value: Any) -> Any:
     if position is not None and issubclass(type(holder), tuple):
         items = parts.items_of(holder)
         items[position] = value
-        copy = parts.shallow_copy(holder, items)
-    else:
-        copy = parts.shallow_copy(holder)
-        _assign(copy, step, value)
-    parts.take_caches(copy)
+        return parts.shallow_copy(holder, items)
+    copy = parts.shallow_copy(holder)
+    _assign(copy, step, value)
     return copy
 
 
@@ -139,12 +169,3 @@ def _assign(holder: Any, step: Step, value: Any) -> Callable[[Any], None]:
         parts.mark(changed, key, is_set=was_set)
 
     return restore
-
-
-def _delete(holder: Any, key: Any) -> Callable[[Any], None]:
-    if type(holder) is SortedDict:
-        old = holder.pop(key)
-        return lambda it: it.__setitem__(key, old)
-    items = parts.items_of(holder)
-    parts.container_of(type(holder)).__delitem__(holder, key)
-    return lambda it: parts.set_items(it, items)

@@ -11,6 +11,7 @@ import contextlib
 import decimal
 import enum
 import functools
+import re
 from typing import TYPE_CHECKING, Any
 
 from concoord._base.paths import storage_of
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 _NUMBERS = int, float, decimal.Decimal
+
+_PADDED = re.compile(r"0[0-9]")
 
 
 class Model:
@@ -57,9 +60,12 @@ class Model:
         return self._positions.get((position, length), self.items)
 
     def at(self, key: object) -> Model:
-        """Return the model for the value of a key or an attribute."""
+        """Return the model for the value of a key or an attribute.
+
+        A new key takes the type of the present values, if they all have the same type.
+        """
         if key not in self._named:
-            return ANY
+            return self.values if len(self.values.examples) == 1 else ANY
         if key not in self._at:
             self._at[key] = Model(self._named[key])
         return self._at[key]
@@ -104,7 +110,8 @@ def converted(value: Any, cls: Any, model: Model) -> Any:
         for member in cls.__members__.values():
             if type(member._value_) is given and member._value_ == value:
                 return member
-    if given is str and single_texts.has_text(cls):
+    # A number would lose the zeros of a code such as "007".
+    if given is str and single_texts.has_text(cls) and not (cls in _NUMBERS and _PADDED.match(value)):
         return single_texts.read(value, cls, example)
     if given in _NUMBERS and cls in _NUMBERS:
         with contextlib.suppress(MismatchError, ArithmeticError, ValueError):

@@ -19,7 +19,7 @@ from concoord._host.editing.lasting import Trial
 from concoord._host.editing.request import Given, Request
 from concoord._host.json.errors import MismatchError
 from concoord._host.runtime.copies import IMMUTABLE
-from concoord._host.runtime.sorted_dict import SortedDict
+from concoord._host.runtime.sorted_dict import SortedDict, number_of
 from concoord._host.state.layouts import stays_in_object
 from concoord._host.state.state_tree import stable_text
 from concoord._values import instances
@@ -37,6 +37,9 @@ if TYPE_CHECKING:
 _OWN_MODULES = "concoord.object."
 
 _MASK = "'**********'"
+
+_DEFAULT = "(the default)"
+"""Stands for a value of the class body, which the right to edit does not include."""
 
 _stays: Callable[[type], bool] = functools.lru_cache(maxsize=1024)(stays_in_object)
 
@@ -74,6 +77,7 @@ class _Change(NamedTuple):
     old: Any
     new: Any
     """`MISSING` for a deletion."""
+    is_over_default: bool = False
 
 
 def edit(
@@ -93,13 +97,18 @@ def edit(
     ]
     deletions = [_deletion(instance, name, it) for it in request.deleted]
     wanted = assignments + deletions
+    if len(wanted) > 1:
+        _check_independent(instance, wanted)
     result = list(map(_shown, wanted)) if request.shows_values else None
     noted = [_noted(instance, it, is_recorded=edited["is_recorded"]) for it in wanted]
 
     changes = Changes(edited["waits"] and edited["waits"].state())
     try:
         _apply(instance, changes, Trial(hosted.serializer, name, instance), assignments, deletions)
-        _check_nothing_is_dropped(instance, wanted)
+        for change in wanted:
+            _check_nothing_is_dropped(instance, change.old, repr(change.path.text))
+        for cached in changes.emptied:
+            _check_nothing_is_dropped(instance, cached, "a cached property on the path")
     except BaseException:
         changes.put_back(instance)
         raise
@@ -133,6 +142,8 @@ def _check_expected(instance: Any, name: str, expected: Given) -> None:
         found = "does not exist"
     elif _is_expected(instance, present, expected):
         return
+    elif route and _ends_at_default(instance, route):
+        found = "still has the default of its class"
     else:
         found = f"is {stable_text(present)}"
     place = f"{expected.path.text!r} of {title_of(type(instance), name)}"
@@ -150,6 +161,10 @@ def _is_expected(instance: Any, present: Any, expected: Given) -> bool:
         return bool(present == typed_texts.convert(expected.value, present, _globals_of(instance)))
     except MismatchError:
         return False
+
+
+def _ends_at_default(instance: Any, route: list[Step]) -> bool:
+    return routes.is_default(routes.value_at(instance, route[:-1]), route[-1])
 
 
 def _globals_of(instance: Any) -> dict[str, Any]:
@@ -195,7 +210,7 @@ def _assignment(
         if given.is_text:
             raise ValueError(message) from None
         raise TypeError(f"{message}. To store another type, pass change_types=True") from None
-    return _Change(path, route, old, new)
+    return _Change(path, route, old, new, _ends_at_default(instance, route))
 
 
 def _deletion(instance: Any, name: str, path: EditPath) -> _Change:
@@ -217,45 +232,44 @@ def _apply(
     deletions: list[_Change],
 ) -> None:
     hooked = trial.begin({it.path.text: it.route for it in assignments})
-    for position, change in enumerate(assignments):
-        if position:
-            _check_unchanged(instance, change)
+    for change in assignments:
         changes.replace(instance, change.route, change.new)
     trial.check(hooked, are_deleted=False)
-    # In this order, no deletion moves an item that a later deletion names.
-    for change in sorted(deletions, key=_depth_and_index, reverse=True):
-        _check_unchanged(instance, change)
-        hooked = trial.begin({change.path.text: change.route})
-        changes.delete(instance, change.route)
-        trial.check(hooked, are_deleted=True)
+    if deletions:
+        hooked = trial.begin({it.path.text: it.route for it in deletions})
+        later = changes.delete(instance, [it.route for it in deletions])
+        of_holders = {it.path.text: route for it, route in zip(deletions, later, strict=True)}
+        trial.check({path: of_holders[path] for path in hooked}, are_deleted=True)
 
 
-def _depth_and_index(change: _Change) -> tuple[int, int]:
-    key = change.route[-1].key
-    return len(change.route), key if type(key) is int else 0
+def _check_independent(instance: Any, wanted: list[_Change]) -> None:
+    """Refuse a path that ends on another one, which a shared value can hide."""
+    places = [routes.places_on(instance, it.route) for it in wanted]
+    ends = {each[-1]: change for change, each in zip(wanted, places, strict=True)}
+    for change, each in zip(wanted, places, strict=True):
+        for place in each:
+            if (other := ends.get(place, change)) is not change:
+                both = f"{other.path.text!r} and {change.path.text!r}"
+                raise ValueError(f"an edit can't change both {both}, which share a value")
 
 
-def _check_unchanged(instance: Any, change: _Change) -> None:
-    """Refuse a path that an earlier change of the edit has removed, through a shared value."""
-    if routes.value_at(instance, change.route) is MISSING:
-        raise ValueError(f"another path of the edit also changes {change.path.text!r}: omit one")
-
-
-def _check_nothing_is_dropped(instance: Any, wanted: list[_Change]) -> None:
-    """Refuse to drop a `SortedDict` or a lock that is inside of an old value."""
-    for change in wanted:
-        for part in sharing.reachable(change.old, instance):
-            if _stays(type(part)) and not any(it is part for it in sharing.reachable(instance)):
-                raise TypeError(
-                    f"{change.path.text!r} contains a {type(part).__name__}, which would be lost: "
-                    "edit the other parts of that value, or use a method"
-                )
+def _check_nothing_is_dropped(instance: Any, removed: Any, title: str) -> None:
+    """Refuse to drop a stored `SortedDict` or a lock that is inside of a removed value."""
+    for part in sharing.reachable(removed, instance, with_caches=True):
+        # A read may have put a `SortedDict` without records into a cache, on only one replica.
+        if not _stays(type(part)) or (type(part) is SortedDict and number_of(part) is None):
+            continue
+        if not any(it is part for it in sharing.reachable(instance, with_caches=True)):
+            raise TypeError(
+                f"{title} contains a {type(part).__name__}, which would be lost: edit the other "
+                "parts of that value, or use a method"
+            )
 
 
 def _shown(change: _Change) -> dict[str, Any]:
     shown: dict[str, Any] = {
         "path": change.path.text,
-        "old": stable_text(change.old),
+        "old": _DEFAULT if change.is_over_default else stable_text(change.old),
         "old_type": parts.stored_type(change.old).__name__,
     }
     if change.new is MISSING:
@@ -278,6 +292,8 @@ def _noted(instance: Any, change: _Change, *, is_recorded: bool) -> dict[str, An
     ]
     has_secret = any(map(_is_secret, involved))
     texts = {name: _MASK if has_secret else stable_text(it) for name, it in values.items()}
+    if change.is_over_default:
+        texts["old"] = _DEFAULT
     return {"path": change.path.text, **deleted, **texts}
 
 

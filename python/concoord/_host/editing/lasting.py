@@ -45,10 +45,10 @@ class Trial:
         return hooked
 
     def check(self, hooked: dict[str, list[Step]], *, are_deleted: bool) -> None:
-        """Raise `TypeError` unless the changes at these routes last."""
+        """Raise `TypeError` unless the changes last. A deletion has the route of its holder."""
         loaded: dict[int, Any] = {}
         for path, route in hooked.items():
-            start, rest = self._record_of(route[:-1] if are_deleted else route)
+            start, rest = self._record_of(route)
             try:
                 if id(start) not in loaded:
                     loaded[id(start)] = self._reloaded(start)

@@ -115,14 +115,18 @@ def shallow_copy(holder: Any, items: list[Any] | None = None) -> Any:
     return copy
 
 
+def caches_of(holder: Any) -> dict[str, Any]:
+    """Return the values of the cached properties that are filled."""
+    cls: Any = type(holder)
+    return {name: _dict_of(holder)[name] for name in _cached_names(cls) if name in _dict_of(holder)}
+
+
 def take_caches(holder: Any) -> dict[str, Any]:
     """Empty each cached property of a value, and return what they had."""
-    cls: Any = type(holder)
-    names = _cached_names(cls)
-    if not names:
-        return {}
-    attributes = _dict_of(holder)
-    return {name: attributes.pop(name) for name in names if name in attributes}
+    caches = caches_of(holder)
+    for name in caches:
+        del _dict_of(holder)[name]
+    return caches
 
 
 def put_caches_back(holder: Any, caches: dict[str, Any]) -> None:

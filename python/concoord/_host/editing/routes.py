@@ -68,6 +68,11 @@ def find(instance: Any, path: EditPath) -> list[Step] | None:
         if step is None:
             return None
         route.append(step)
+        if len(route) < len(path.names) and is_default(holder, step):
+            raise LookupError(
+                f"the path {path.text!r} leads into the default of {step.key!r}, which belongs to "
+                "the class: give that attribute a whole value"
+            )
         holder = read(holder, step)
     return route
 
@@ -88,9 +93,10 @@ def read(holder: Any, step: Step) -> Any:
 
 
 def is_default(holder: Any, step: Step) -> bool:
-    """Return whether a step finds its value only in the class of the holder."""
+    """Return whether a step is a public default that the holder has not overridden."""
     return (
         step.is_attribute
+        and not step.key.startswith("_")
         and parts.attribute(holder, step.key) is MISSING
         and step.key in class_defaults.names_of(parts.stored_type(holder))
     )
@@ -107,6 +113,15 @@ def values_on(start: Any, route: Sequence[Step]) -> list[Any]:
 def value_at(start: Any, route: Sequence[Step]) -> Any:
     """Return the value at the end of a route, or `MISSING`."""
     return functools.reduce(read, route, start)
+
+
+def places_on(instance: Any, route: Sequence[Step]) -> list[tuple[Any, ...]]:
+    """Return where a change at each step would store. Two routes to one place give equal tuples."""
+    places: list[tuple[Any, ...]] = []
+    for holder, step in zip(values_on(instance, route), route, strict=False):
+        is_copied = bool(places) and parts.is_immutable(holder)
+        places.append((*places[-1], step) if is_copied else (id(holder), step))
+    return places
 
 
 def item_start(values: Sequence[Any]) -> int | None:

@@ -65,8 +65,8 @@ def may_be_shared(instance: Any, route: Sequence[Step]) -> bool:
     return _most_references(instance, route) > _UNSHARED
 
 
-def unshare(instance: Any, shared: Any, waits: Any) -> None:
-    """Make an object refer only to a new copy of one of its values.
+def unshare(instance: Any, shared: Any, waits: Any) -> list[Any]:
+    """Make an object refer only to a new copy of one of its values. Return the emptied caches.
 
     `waits` has the timers and the parked calls of the object. Raise `TypeError` if these share the
     value, or if an ancestor can't be copied.
@@ -78,6 +78,7 @@ def unshare(instance: Any, shared: Any, waits: Any) -> None:
     if closed:
         raise TypeError(f"an instance of {min(closed)} shares a value on this path")
     copies: dict[int, Any] = {}
+    emptied: list[Any] = []
 
     def copy_of(value: Any) -> Any:
         if id(value) not in ancestors:
@@ -86,22 +87,24 @@ def unshare(instance: Any, shared: Any, waits: Any) -> None:
             is_fixed = issubclass(type(value), (tuple, frozenset))
             items = list(map(copy_of, parts.items_of(value))) if is_fixed else None
             copies[id(value)] = parts.shallow_copy(value, items)
-            parts.take_caches(copies[id(value)])
+            emptied.extend(parts.take_caches(copies[id(value)]).values())
         return copies[id(value)]
 
     for value in ancestors.values():
         Contents.of(value).mapped(copy_of).put_into(copy_of(value))
     Contents.of(instance).mapped(copy_of).put_into(instance)
+    return emptied
 
 
-def reachable(start: Any, end: Any = None) -> Iterator[Any]:
+def reachable(start: Any, end: Any = None, *, with_caches: bool = False) -> Iterator[Any]:
     """Yield a value and all containers and instances in it, without passing through `end`."""
     pending = [] if start is end or type(start) in IMMUTABLE else [start]
     seen = {id(start), id(end)}
     # The list grows during the loop.
     for value in pending:
         yield value
-        for part in _parts_of(value):
+        cached = parts.caches_of(value).values() if with_caches else ()
+        for part in *_parts_of(value), *cached:
             if id(part) not in seen:
                 seen.add(id(part))
                 pending.append(part)

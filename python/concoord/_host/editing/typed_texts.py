@@ -189,7 +189,7 @@ class _Reader:
             key = self._part(position, key_node, model.keys)
             if key in found:
                 raise MismatchError(((key,), "this key is given twice"))
-            found[key] = self._part(key, value_node, _model_of_value(model, key, value_node))
+            found[key] = self._part(key, value_node, model.at(key))
         return found
 
     def _sequence(self, node: Group, cls: type, model: Model) -> Any:
@@ -219,10 +219,3 @@ class _Reader:
             raise ValueError
         numbers = [self.read(it, ANY) for it in node.items]
         return cls(*numbers, **self._mapping(node, ANY))
-
-
-def _model_of_value(model: Model, key: object, node: Node) -> Model:
-    """Return the model for a key's value. A new key can only have the other values as hints."""
-    own = model.at(key)
-    is_integer = isinstance(node, Word) and re.fullmatch(_SELF_EVIDENT[int], node.text)
-    return own if own is not ANY or is_integer else model.values

@@ -6,6 +6,7 @@ to mentions its name, and each attribute is possible if that code assigns attrib
 
 from __future__ import annotations
 
+import dis
 import functools
 import gc
 import sys
@@ -78,6 +79,10 @@ def _is_own(module: object, packages: set[str]) -> bool:
 
 def _names_in(code: CodeType) -> Iterator[str]:
     yield from code.co_names
+    # Only some replicas may have loaded a module that a function imports, so it is not examined.
+    imported = (it.argval for it in dis.get_instructions(code) if it.opname == "IMPORT_NAME")
+    if any(_package_of(it) not in _KNOWN_PACKAGES for it in imported):
+        yield from _BY_ANY_NAME
     for constant in code.co_consts:
         if type(constant) is CodeType:
             yield from _names_in(constant)
@@ -85,9 +90,7 @@ def _names_in(code: CodeType) -> Iterator[str]:
 
 def _globals_of(function: FunctionType, names: set[str]) -> list[Any]:
     """Return the values of these names in a function's module, and in the modules that it uses."""
-    # A function may also import a module itself.
-    found: list[Any] = [sys.modules.get(it) for it in names]
-    found += map(function.__globals__.get, names)
+    found = list(map(function.__globals__.get, names))
     seen: set[int] = set()
     for value in found:
         if type(value) is ModuleType and id(value) not in seen:

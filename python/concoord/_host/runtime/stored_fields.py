@@ -13,6 +13,7 @@ other through a proxy, which `code/facets.py` does. So:
 
 from __future__ import annotations
 
+import collections
 import datetime
 import decimal
 import functools
@@ -60,6 +61,7 @@ class _Layout:
         self._storage = storage_of(cls)
         self._slots = [Step(it) for it in self._storage.slots if kinds.get(it) is Kind.SLOT]
         self._has_dict = bool(cls.__dictoffset__)
+        self._extras = declared(cls, "__pydantic_extra__")
         self.computed = {name for name, kind in kinds.items() if kind not in _STORED_KINDS}
         """The public names of methods and properties."""
         self.constants = {name for name, kind in kinds.items() if kind is Kind.CONSTANT}
@@ -73,6 +75,18 @@ class _Layout:
             return stored
         in_slots = {step.name: self._storage.read(instance, step) for step in self._slots}
         return {name: it for name, it in (stored | in_slots).items() if it is not MISSING}
+
+    def refuse_extras(self, instance: Any, name: str | None = None) -> None:
+        """Raise if the object is a pydantic model that has this extra attribute, or any.
+
+        A proxy reads these through `__getattr__`, for which a token needs further rights.
+        """
+        extras = self._extras.__get__(instance) if self._extras is not MISSING else None
+        if extras and (name is None or name in extras):
+            raise TypeError(
+                f"fields can't read the extra attributes of the model {type(instance).__name__}: "
+                "name only its declared fields, or use a read-only method"
+            )
 
 
 _layout_of: Callable[[type], _Layout] = functools.lru_cache(maxsize=1024)(_Layout)
@@ -127,10 +141,18 @@ def all_fields(instance: Any, *, hides_defaults: bool = False) -> Fields:
             found[name] = value
         elif rules.current.has_complete_fields and not _is_never_sent(type(value)):
             raise _unsendable(name, value, instance)
-    for name in layout.defaults if rules.current.has_complete_fields else ():
-        # The class body may also have tools such as a logger, which are no data of the object.
-        if name not in stored and _can_send(declared(cls, name), instance):
+    if not rules.current.has_complete_fields:
+        return found
+    layout.refuse_extras(instance)
+    for name in layout.defaults:
+        if name not in stored:
             found[name] = field_paths.default_of(cls, name, hides_defaults=hides_defaults)
+            if not _can_send(found[name], instance):
+                raise TypeError(
+                    f"the default of {cls.__name__}.{name} can't be sent. If it is no data of the "
+                    "objects, annotate it as a ClassVar. Otherwise name the other attributes in a "
+                    "search with fields=[...]"
+                )
     return found
 
 
@@ -188,6 +210,8 @@ def _at_paths(layout: _Layout, paths: list[Path], search: Search, instance: Any)
                 type(instance), name, hides_defaults=search.hides_defaults
             )
         if first is MISSING:
+            if is_complete:
+                layout.refuse_extras(instance, name)
             continue
         value = follow(path, instance, first)
         if value is MISSING and is_complete:
@@ -202,7 +226,8 @@ def _follow_further(path: Path, first: Any, search: Search) -> Any:
     value = first
     for step in path.steps[1:]:
         part = field_paths.part_of(value, step, path, hides_defaults=search.hides_defaults)
-        is_item = type(value) in (list, tuple)
+        is_sequence = type(value) in (list, collections.deque) or issubclass(type(value), tuple)
+        is_item = is_sequence and step.number is not None
         if part is MISSING or (
             search.is_restricted and not is_item and _sent_part(value, step) is not part
         ):
