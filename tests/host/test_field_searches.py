@@ -1,8 +1,8 @@
 """Searches of a class, `fields=`, `concoord.fields` and `concoord.object_name`, for each caller."""
 
 import asyncio
-import contextlib
 import collections
+import contextlib
 import datetime
 import fractions
 import inspect

@@ -111,7 +111,11 @@ def converted(value: Any, cls: Any, model: Model) -> Any:
             if type(member._value_) is given and member._value_ == value:
                 return member
     # A number would lose the zeros of a code such as "007".
-    if given is str and single_texts.has_text(cls) and not (cls in _NUMBERS and _PADDED.match(value)):
+    if (
+        given is str
+        and single_texts.has_text(cls)
+        and not (cls in _NUMBERS and _PADDED.match(value))
+    ):
         return single_texts.read(value, cls, example)
     if given in _NUMBERS and cls in _NUMBERS:
         with contextlib.suppress(MismatchError, ArithmeticError, ValueError):
