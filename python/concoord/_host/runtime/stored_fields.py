@@ -61,7 +61,7 @@ class _Layout:
         self._storage = storage_of(cls)
         self._slots = [Step(it) for it in self._storage.slots if kinds.get(it) is Kind.SLOT]
         self._has_dict = bool(cls.__dictoffset__)
-        self._extras = declared(cls, "__pydantic_extra__")
+        self._extras = inspect.getattr_static(cls, "__pydantic_extra__", None)
         self.computed = {name for name, kind in kinds.items() if kind not in _STORED_KINDS}
         """The public names of methods and properties."""
         self.constants = {name for name, kind in kinds.items() if kind is Kind.CONSTANT}
@@ -81,7 +81,7 @@ class _Layout:
 
         A proxy reads these through `__getattr__`, for which a token needs further rights.
         """
-        extras = self._extras.__get__(instance) if self._extras is not MISSING else None
+        extras = self._extras and self._extras.__get__(instance)
         if extras and (name is None or name in extras):
             raise TypeError(
                 f"fields can't read the extra attributes of the model {type(instance).__name__}: "
