@@ -246,6 +246,7 @@ def test_present_code_takes_only_a_few_modules_from_old_versions() -> None:
     assert taken == {
         "durations",
         "version4_signatures",
+        "version5_edits",
         "version5_indexes",
         "version5_operators",
         "version5_zones",

@@ -231,7 +231,9 @@ class Replica:
     def edit(self, name, changes, expect, index):
         """Edit a book. Return whether the edit succeeds."""
         book = CallInfo(of="lending.Book", name=name)
-        call = "__concoordedit__", (), {"changes": changes, "expect": expect}, book
+        # The model also replaces a list by a tuple or a set.
+        arguments = {"changes": changes, "expect": expect, "change_types": True}
+        call = "__concoordedit__", (), arguments, book
         (outcome,) = self.worker.apply(call, index=index, clock_ms=index)
         return not isinstance(outcome, Raised)
 
