@@ -125,7 +125,9 @@ def converted(value: Any, cls: Any, model: Model) -> Any:
     if storage_of(cls).is_open and _is_plain_container(given):
         if _fits_container(value, example):
             return _with_exact_items(value, example, model)
-        if given is dict and value.keys() == (names := parts.attributes_of(example).keys()):
+        names = parts.attributes_of(example).keys()
+        has_only_attributes = container_of(cls) is None or storage_of(cls).positions
+        if given is dict and has_only_attributes and value.keys() == names:
             return _instance({name: value[name] for name in names}, example, model)
     raise MismatchError(
         f"the present type is {cls.__name__}, and this {given.__name__} has no exact conversion"
