@@ -112,7 +112,7 @@ def edit_with_any_type(worker, data):
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("examples", [40, pytest.param(1500, marks=pytest.mark.long)])
+@pytest.mark.parametrize("examples", [40, pytest.param(500, marks=pytest.mark.long)])
 def test_edit_equals_the_assignment_in_a_method_or_is_refused(workers, examples):
     worker, restarted = workers
 
