@@ -112,7 +112,7 @@ def test_full_name_removes_only_the_object_of_its_class(planner):
 
 
 def test_table_of_locks_names_the_built_in_class_in_full(planner):
-    with Lock(address(planner, "key"), name="door") as lock, lock:
+    with Lock(address(planner, "key"), name="door"):
         assert "concoord.object.lock.Lock  door" in planner.ask("locks")
 
 
