@@ -194,7 +194,7 @@ def test_proxy_has_the_rights_of_its_token_and_does_not_reveal_it(
     cluster.ask("key", "client", "web", "--call", "hits.*", "-o", "token", folder=tmp_path)
     hits = Counter(f"{cluster.bootstrap}?key={tmp_path}/token", name="hits")
     hits.increment()
-    with pytest.raises(AccessDeniedError, match="web has no right to `admin Counter/hits"):
+    with pytest.raises(AccessDeniedError, match=r"web has no right to `admin \S+\.Counter/hits"):
         hits.__concoordinit__()
     assert hits.getvalue() == 1
     secret = (tmp_path / "token").read_bytes().strip()[-40:]

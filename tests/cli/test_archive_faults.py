@@ -163,15 +163,16 @@ def test_virtual_hosted_request_names_its_bucket_once(bucket, monkeypatch, endpo
 
 
 @pytest.mark.parametrize(
-    ("style", "variable", "expected"),
+    ("style", "variable", "name", "expected"),
     [
-        ("virtual", "", {"http://bucket.s3.test"}),
-        ("virtual", "false", {"http://s3.test/bucket"}),
-        ("path", "", {"http://s3.test/bucket"}),
-        ("host", "", set()),
+        ("virtual", "", "bucket", {"http://bucket.s3.test"}),
+        ("virtual", "", "with.dot", {"http://s3.test/with.dot"}),
+        ("virtual", "false", "bucket", {"http://s3.test/bucket"}),
+        ("path", "", "bucket", {"http://s3.test/bucket"}),
+        ("host", "", "bucket", set()),
     ],
 )
-def test_profile_chooses_the_addressing_style(bucket, monkeypatch, style, variable, expected):
+def test_profile_chooses_the_addressing_style(bucket, monkeypatch, style, variable, name, expected):
     config = f"[default]\ns3 =\n  addressing_style = {style}\n"
     Path(os.environ["AWS_CONFIG_FILE"]).write_text(config)
     # The mock is the proxy, as above.
@@ -180,7 +181,8 @@ def test_profile_chooses_the_addressing_style(bucket, monkeypatch, style, variab
     monkeypatch.setenv("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", variable)
     urls = []
     bucket.refusal = lambda request: urls.append(request.path)
-    done = subprocess.run([*CONCOORD, "archive", "list", URL], capture_output=True, check=False)
+    command = [*CONCOORD, "archive", "list", f"s3://{name}/shop"]
+    done = subprocess.run(command, capture_output=True, check=False)
     assert {url.partition("?")[0].rstrip("/") for url in urls} == expected
     assert (b"write virtual, path or auto" in done.stderr) == (not expected)
 

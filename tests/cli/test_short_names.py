@@ -42,7 +42,10 @@ def planner(tmp_path_factory):
     (folder / "inn.py").write_text("class Room: ...")
     with Cluster(folder) as cluster:
         cluster.start("inn.Room")
-        cluster.ask("upgrade", "planner.Event", "planner.Lock", "planner.Room")
+        added = "planner.Event", "planner.Lock", "planner.Room"
+        (folder / "notes").write_text(
+            cluster.run("upgrade", *added, "-b", cluster.bootstrap).stderr
+        )
         cluster.ask("call", "rename", '["Party"]', "--class=planner.Event", "--name=party")
         with Event(address(cluster, "key"), name="party") as event:
             event.set()
@@ -102,6 +105,22 @@ def test_export_of_a_backup_has_the_objects_of_the_user(planner):
 )
 def test_destructive_command_refuses_a_name_that_fits_two_classes(planner, words):
     assert EITHER in refusal(planner, *words.split())
+    assert "Party" in planner.ask("objects", "show", "planner.Event", "party", "--state")
+    assert planner.ask("call", "is_set", "--class", BUILT_IN, "--name=party") == "true\n"
+
+
+def test_upgrade_says_that_a_short_name_leaves_its_class(planner):
+    notes = (planner.folder / "notes").read_text()
+    assert f"the short name Event no longer means {BUILT_IN}." in notes
+    assert "the short name Room no longer means inn.Room." in notes
+
+
+def test_short_name_of_two_classes_of_the_user_is_no_table(planner):
+    query = "SELECT title, (SELECT count(*) FROM inn_Room, planner_Room) FROM Event"
+    assert "Party" in planner.ask("sql", query)
+    refused = planner.run("sql", "SELECT count(*) FROM Room", "-b", planner.bootstrap)
+    assert (refused.returncode != 0, "Room" in refused.stderr) == (True, True), refused
+    print(refused.stderr)
 
 
 def test_full_name_removes_only_the_object_of_its_class(planner):
@@ -111,8 +130,11 @@ def test_full_name_removes_only_the_object_of_its_class(planner):
     assert "is removed" in planner.ask("objects", "remove", BUILT_IN, "gone")
 
 
-def test_table_of_locks_names_the_built_in_class_in_full(planner):
-    with Lock(address(planner, "key"), name="door"):
+def test_built_in_lock_has_its_full_name_in_tables_and_guards(planner):
+    with Lock(address(planner, "key"), name="door") as token:
+        call = "call", "get", "--class=Counter"
+        assert planner.ask(*call, f"--guard=concoord.object.lock.Lock/door/{token}") == "0\n"
+        assert planner.run(*call, f"--guard=Lock/door/{token}", "-b", planner.bootstrap).returncode
         assert "concoord.object.lock.Lock  door" in planner.ask("locks")
 
 

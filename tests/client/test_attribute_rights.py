@@ -109,7 +109,7 @@ def test_facets_need_both_rights(session_with, rights, allowed):
 
 def test_error_names_the_right_and_methods_need_none(session_with):
     db = session_with("call *")
-    with pytest.raises(AccessDeniedError, match=r"`attributes Cart/\.total`.*--attributes"):
+    with pytest.raises(AccessDeniedError, match=r"`attributes \S+\.Cart/\.total`.*--attributes"):
         _ = db.get(Cart).total
     assert len(db.get(Cart, "mine").add("tea")) == 1
     assert db.get(Clerk).attempt("attribute") == []

@@ -199,7 +199,7 @@ def test_history_names_edited_paths_and_has_keys_only_if_recorded(cluster, db, n
 def test_token_with_all_rights_of_2_3_cannot_edit(cluster, db, gateway, name, old_token, tmp_path):
     with session_with(cluster, old_token, tmp_path) as old:
         invoice = old.get(Invoice, name)
-        with pytest.raises(AccessDeniedError, match=f"--edit 'Invoice/{name}"):
+        with pytest.raises(AccessDeniedError, match=rf"--edit '\S+\.Invoice/{name}"):
             concoord.edit(invoice, {"note": "a"})
         with pytest.raises(AccessDeniedError), old.transaction():  # noqa: PT012
             invoice.renumber(-1)

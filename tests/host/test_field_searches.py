@@ -547,9 +547,11 @@ def test_token_gets_an_item_of_a_deque(cluster, session_with):
 
 def test_denial_names_the_missing_right(session_with):
     db = session_with("read *")
-    with pytest.raises(AccessDeniedError, match=r"`attributes Receipt/\*\.data`.*--attributes"):
+    with pytest.raises(
+        AccessDeniedError, match=r"`attributes \S+\.Receipt/\*\.data`.*--attributes"
+    ):
         list(db.find(Receipt, fields=["data.cents"]))
-    with pytest.raises(AccessDeniedError, match=r"`attributes Receipt/r1\.\*`.*--attributes"):
+    with pytest.raises(AccessDeniedError, match=r"`attributes \S+\.Receipt/r1\.\*`.*--attributes"):
         concoord.fields(db.get(Receipt, "r1"))
 
 

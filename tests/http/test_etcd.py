@@ -228,3 +228,16 @@ def test_local_object_raises_the_errors_of_the_package():
     with pytest.raises(KeyspaceError, match="lease not found"):
         keys.put("a", lease=7)
     assert (keys.get("a"), len(keys)) == (b"2", 1)
+
+
+def test_short_name_in_a_token_opens_the_keys_only_if_it_means_the_built_in_class(tmp_path):
+    def put(client_name):
+        words = "key", "client", client_name, "--call", "Keyspace/*", "-b", cluster.bootstrap
+        headers = {"Authorization": run(*words).strip()}
+        return httpx.post(f"{url}/v3/kv/put", json={"key": "YQ=="}, headers=headers, timeout=30)
+
+    with replica() as (cluster, url):
+        until(lambda: put("before").is_success)
+        (tmp_path / "music.py").write_text("class Keyspace: ...")
+        cluster.ask("upgrade", "music.Keyspace", folder=tmp_path)
+        assert put("after").json()["error"].endswith("permission denied")

@@ -264,6 +264,9 @@ def test_number_becomes_a_decimal_with_the_digits_that_were_written(dev: Dev) ->
     assert dev.ask("POST", "transaction", calls) == {"results": [f"[{shown}]"]}
     order = b'{"value": {"lines": [{"unitPrice": 1.50, "count": 1}]}}'
     assert LINE in dev.ask("POST", "call/Types/show_order", order)
+    assert "Decimal('2.0')" in dev.ask(
+        "POST", "call/Types/show_order", order.replace(b"1.50", b"2.0")
+    )
     assert dev.ask("POST", "call/Types/show_any", b"[[1.50]]") == "[1.5]"
 
 

@@ -311,8 +311,8 @@ mod tests {
             .unwrap_err();
         assert_eq!(
             refused.to_string(),
-            "client web has no right to `call Jobs/eu%2F1.submit`; a new token with this right: \
-             concoord key client web --read '*' --call 'hits.*' --call 'Jobs/eu%2F1.*' \
+            "client web has no right to `call jobs.Jobs/eu%2F1.submit`; a new token with this right: \
+             concoord key client web --read '*' --call 'hits.*' --call 'jobs.Jobs/eu%2F1.*' \
              --expires 2027-06-01 -o FILE"
         );
         assert_eq!(

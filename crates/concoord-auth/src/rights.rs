@@ -92,10 +92,9 @@ impl<'a> NamedClass<'a> {
         Self { dotted, has_short_name: true }
     }
 
-    /// Returns the shortest text that names this class in a pattern.
+    /// Returns the text for this class in a pattern. A short name could later mean another class.
     pub(crate) fn in_pattern(self) -> String {
-        let name = if self.has_short_name { self.short() } else { self.dotted };
-        Vec::from_iter(name.split('.').map(quote)).join(".")
+        Vec::from_iter(self.dotted.split('.').map(quote)).join(".")
     }
 
     fn short(self) -> &'a str {

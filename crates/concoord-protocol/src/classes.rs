@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub use self::names::{Intent, Interfaces, NameError, READY_MADE, has_short_name};
+pub use self::names::{Intent, Interfaces, NameError, READY_MADE, has_short_name, is_of_concoord};
 pub use crate::code::ClassChanges;
 use crate::code::{Code, UpgradeOptions, from_value, to_value};
 use crate::interface::Interface;

@@ -66,7 +66,7 @@ pub(super) async fn builder(system: &SystemAccess, bucket: &str) -> io::Result<A
     let settings = Settings::load(&system.context()).await;
     let mut builder = AmazonS3Builder::new()
         .with_client_options(client_options(system)?)
-        .with_virtual_hosted_style_request(is_virtual_hosted(&settings)?);
+        .with_virtual_hosted_style_request(is_virtual_hosted(&settings, bucket)?);
     let variables = env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let variables = variables.filter(|(name, _)| name.starts_with("AWS_"));
@@ -133,9 +133,10 @@ fn client_options(system: &SystemAccess) -> io::Result<ClientOptions> {
 }
 
 /// Whether the profile's `addressing_style` puts the bucket into the host name.
-fn is_virtual_hosted(settings: &Settings) -> io::Result<bool> {
+fn is_virtual_hosted(settings: &Settings, bucket: &str) -> io::Result<bool> {
     match settings.of_service("s3", "addressing_style") {
-        Some("virtual") => Ok(true),
+        // A certificate for `*.s3.example.com` does not cover a bucket with a dot in its name.
+        Some("virtual") => Ok(!bucket.contains('.')),
         None | Some("path" | "auto") => Ok(false),
         Some(other) => Err(io::Error::other(format!(
             "the AWS profile has the addressing_style {other:?}: write virtual, path or auto"

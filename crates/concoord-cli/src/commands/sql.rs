@@ -26,6 +26,7 @@ use std::io::{self, Seek};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
+use concoord_protocol::classes::is_of_concoord;
 use serde_json::json;
 
 use self::engine::{Engine, Format, Task};
@@ -135,7 +136,7 @@ fn list(origin: Origin<'_>, as_json: bool) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for (class, table) in tables.wanted() {
         // Most programs use few of ConCoord's own classes.
-        if table.rows == 0 && names::is_of_concoord(class) {
+        if table.rows == 0 && is_of_concoord(class) {
             continue;
         }
         let columns = table.columns();

@@ -148,9 +148,10 @@ fn refusals_name_identity_and_remedy_and_are_audited_without_secrets() {
     run("status --key web").unwrap();
     let (code, text) = run("call increment --key web").unwrap_err();
     assert_eq!(code, 8);
-    assert!(text.contains("client web has no right to `call Counter/.increment`"), "{text}");
+    let class = "concoord.object.counter.Counter";
+    assert!(text.contains(&format!("web has no right to `call {class}/.increment`")), "{text}");
     assert!(
-        text.contains("concoord key client web --read '*' --call 'Counter/.*' --expires"),
+        text.contains(&format!("concoord key client web --read '*' --call '{class}/.*' --expires")),
         "{text}"
     );
     assert_eq!(run("snapshot save backup --key web").unwrap_err().0, 8);

@@ -22,9 +22,6 @@ pub const READY_MADE: [&str; 3] = [
     "concoord.object.jobs.Jobs",
 ];
 
-/// The beginning of the names of ConCoord's own classes, both built-in and hosted ones.
-const PACKAGE_PREFIX: &str = "concoord.object.";
-
 /// The result of [`Operation::GetInterfaces`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Interfaces {
@@ -178,8 +175,14 @@ pub fn has_short_name<'a>(
     let short_name = short(name);
     let former = renamed.iter().map(|(former, present)| (former.as_str(), present.as_str()));
     !own.map(|present| (present, present)).chain(former).any(|(other_name, other)| {
-        short(other_name) == short_name && other != class && !other.starts_with(PACKAGE_PREFIX)
+        short(other_name) == short_name && other != class && !is_of_concoord(other)
     })
+}
+
+/// Returns whether a class comes with ConCoord, as a built-in or a hosted one.
+#[must_use]
+pub fn is_of_concoord(class: &str) -> bool {
+    class.starts_with("concoord.object.")
 }
 
 fn short(class: &str) -> &str {

@@ -167,9 +167,13 @@ def _checked_float(
         SINGLE[int].read(value, memo)
     elif all(it.get("type") == "integer" or it.get("format") == "decimal" for it in fitting):
         SINGLE[decimal.Decimal].read(value, memo)
-    if all(it.get("type") == "null" or it.get("format") == "decimal" for it in alternatives):
-        # From a number, pydantic would drop the zeros at the end.
-        return float_text(value, memo) or value
+    is_decimal = all(
+        it.get("type") == "null" or it.get("format") == "decimal" for it in alternatives
+    )
+    if is_decimal and rules.current.keeps_decimal_digits:
+        # From a number, pydantic would drop the zeros at the end. A validator gets a text for each
+        # fraction, so that the type of its input does not depend on the digits.
+        return float_text(value, memo) or repr(value)
     return value
 
 

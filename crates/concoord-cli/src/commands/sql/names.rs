@@ -4,7 +4,8 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use concoord_protocol::classes::Interfaces;
+use concoord_protocol::classes::{Interfaces, is_of_concoord};
+use concoord_protocol::interface::Interface;
 
 /// Stands for the column `object_name` among the attributes of a row. An attribute may have the name
 /// `object_name` too, but the export lets no attribute begin with `$`.
@@ -53,22 +54,20 @@ impl Words {
     }
 }
 
-/// Returns all classes. Where short names collide, the user's classes come before ConCoord's own, and
-/// the class that had the name first comes before later ones.
+/// Returns all classes. The user's classes get their names first. A short name that two of them have
+/// names no table, so these classes get their full names, such as `shop_Item`.
 pub(super) fn class_names(interfaces: &Interfaces) -> Vec<ClassName> {
+    let is_ambiguous =
+        |it: &Interface| !is_of_concoord(&it.class) && !interfaces.has_short_name(&it.class);
     let mut classes = Vec::from_iter(interfaces.all());
-    classes.sort_by_key(|it| {
-        let was_first = interfaces.kept.get(it.class_name()) == Some(&it.class);
-        (is_of_concoord(&it.class), !was_first)
-    });
-    let names = distinct(classes.iter().map(|it| as_word(it.class_name())).collect());
-    let named = classes.into_iter().zip(names);
+    classes.sort_by_key(|it| is_of_concoord(&it.class));
+    let ambiguous = classes.iter().filter(|it| is_ambiguous(it));
+    let reserved = BTreeSet::from_iter(ambiguous.map(|it| it.class_name()));
+    let wanted =
+        classes.iter().map(|it| if is_ambiguous(it) { &*it.class } else { it.class_name() });
+    let names = distinct(reserved.iter().copied().chain(wanted).map(as_word).collect());
+    let named = classes.iter().zip(names.into_iter().skip(reserved.len()));
     named.map(|(it, table)| ClassName { class: it.class.clone(), table }).collect()
-}
-
-/// Returns whether a class is built in or ready-made.
-pub(super) fn is_of_concoord(class: &str) -> bool {
-    class.starts_with("concoord.")
 }
 
 /// Replaces each character that would end a word, such as a dot, by `_`.

@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use concoord::Interface;
 use concoord_protocol::builtin;
-use concoord_protocol::classes::{ClassChanges, ClassList, Intent, Interfaces};
+use concoord_protocol::classes::{ClassChanges, ClassList, Intent, Interfaces, is_of_concoord};
 use concoord_protocol::code::{Code, UpgradeError};
 
 use crate::commands::replica::check_spelling;
@@ -80,7 +81,25 @@ impl Plan {
                 plan.add_or_update(name, cluster)?;
             }
         }
+        plan.note_taken_names(cluster);
         Ok(plan)
+    }
+
+    /// Says which short names stop meaning their class, since tokens and HTTP clients may use them.
+    fn note_taken_names(&self, cluster: &Cluster) {
+        let new = self.added.iter().chain(self.changes.renamed.values());
+        for class in new.filter(|it| !is_of_concoord(it)) {
+            let short = class.rsplit('.').next().unwrap_or_default();
+            if let Ok(Interface { class: other, .. }) = cluster.names.find(short, Intent::Use)
+                && self.changes.renamed.get(other) != Some(class)
+                && !self.changes.removed.contains(other)
+            {
+                note(format!(
+                    "With {class}, the short name {short} no longer means {other}. Tokens, HTTP \
+                     paths and commands for {other} need that full name."
+                ));
+            }
+        }
     }
 
     pub(super) fn changes_classes(&self) -> bool {
