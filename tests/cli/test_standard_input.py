@@ -1,4 +1,4 @@
-"""Arguments and lists of names on standard input give the clean result, or a message with the cause."""
+"""Arguments and names on standard input give the clean result, or a message with the cause."""
 
 import json
 import subprocess

@@ -308,7 +308,7 @@ def test_short_name_works_unless_it_is_ambiguous(site: Classes) -> None:
     (site.folder / "token").chmod(0o600)
     assert site.json("call", "add", "--class", "Cart", "--key", "../token") == {"returned": 1}
     assert site.json("objects", "list", "Cart") == [{"class": "shop.Cart", "name": ""}]
-    assert site.json("objects", "show", "Counter")["class"] == "inn.Counter"
+    assert site.json("call", "add", "--class", "Counter") == {"returned": 1}
     assert site.json("objects", "remove", "Cart") == {"removed": True}
     assert 'no class "Unknown"' in site.error("objects", "list", "Unknown")
     for words in ["call", "add", "--class"], ["objects", "list"], ["upgrade", "--remove"]:
