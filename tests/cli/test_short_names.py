@@ -119,7 +119,9 @@ def test_short_name_of_two_classes_of_the_user_is_no_table(planner):
     query = "SELECT title, (SELECT count(*) FROM inn_Room, planner_Room) FROM Event"
     assert "Party" in planner.ask("sql", query)
     refused = planner.run("sql", "SELECT count(*) FROM Room", "-b", planner.bootstrap)
-    assert (refused.returncode != 0, "Room does not exist" in refused.stderr) == (True, True), refused
+    assert (refused.returncode != 0, "Room does not exist" in refused.stderr) == (True, True), (
+        refused
+    )
 
 
 def test_full_name_removes_only_the_object_of_its_class(planner):

@@ -170,7 +170,7 @@ impl Catalog {
         changes: &ClassChanges,
         is_built_in: impl Fn(&str) -> bool,
     ) -> Result<Self, UpgradeError> {
-        let mut next = Self { code: Arc::clone(code), kept: BTreeMap::new(), ..self.clone() };
+        let mut next = Self { code: Arc::clone(code), ..self.clone() };
         for name in &changes.removed {
             let is_class = self.own_classes().any(|class| class.name() == name);
             if is_class && code.has(name) || changes.renamed.contains_key(name) {

@@ -64,8 +64,8 @@ def note_float_texts(value: Any, texts: Any, memo: Memo) -> None:
 
 def float_text(value: float, memo: Memo) -> str | None:
     """Return how a float was written, if its shortest text has other digits."""
-    _, text = memo.get((id(value), _FLOAT_TEXT), (None, None))
-    return text
+    found = memo.get((id(value), _FLOAT_TEXT))
+    return None if found is None else str(found[1])
 
 
 ANY = Shape(lambda value, _: value, {}, {})

@@ -442,10 +442,15 @@ fn only_old_versions_note_which_class_had_a_short_name_first() {
     for (version, expected) in [(Version::V5, vec![first, map]), (Version::V6, Vec::new())] {
         let mut harness = Harness::of(hosting);
         harness.machine.state.view.version = version;
-        // The second upgrade changes no class.
-        for _ in 0..2 {
-            harness.change(&["b.First", "b.Map", "a.First", "a.Second"], ClassChanges::default());
-            assert_eq!(Vec::from_iter(harness.machine.catalog().kept.clone()), expected);
+        let classes = ["b.First", "b.Map", "a.First", "a.Second"];
+        harness.change(&classes, ClassChanges::default());
+        assert_eq!(Vec::from_iter(harness.machine.catalog().kept.clone()), expected);
+        // The notes don't turn a repeated request into a change, in either version.
+        for version in [version, Version::V6] {
+            harness.machine.state.view.version = version;
+            harness.request(&classes, ClassChanges::default());
+            assert_eq!(harness.replies()[0].2, returned(Value::None));
+            assert!(harness.machine.pending_upgrade().is_none());
         }
     }
 }

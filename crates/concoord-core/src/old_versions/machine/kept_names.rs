@@ -12,6 +12,7 @@ pub(crate) fn fill(next: &mut Catalog, state: &State, is_built_in: impl Fn(&str)
     if state.view.version >= Version::V6 {
         return;
     }
+    next.kept.clear();
     let before = state.catalog.interfaces();
     let after = next.interfaces();
     let names = before.all().map(|it| &it.class).chain(before.renamed.keys());
