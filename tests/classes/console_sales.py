@@ -1,8 +1,10 @@
 """Customers and orders, as in the guide, for the tests of the console."""
 
+import collections
 import dataclasses
 import decimal
 import enum
+import zoneinfo
 from datetime import UTC, datetime
 
 import concoord
@@ -11,6 +13,11 @@ import concoord
 class Plan(enum.Enum):
     BASIC = "basic"
     GOLD = "gold"
+
+
+class Right(enum.Flag):
+    READ = 1
+    WRITE = 2
 
 
 @dataclasses.dataclass
@@ -22,7 +29,7 @@ class Address:
 @concoord.atomic
 class Customer:
     by_email = concoord.Index("email", unique=True)
-    by_closed = concoord.Index("closed", keep_none=True)
+    by_closed = concoord.Index("closed", "email", keep_none=True)
 
     def __init__(self, email):
         self.email = email
@@ -54,6 +61,11 @@ class Box:
     def __init__(self):
         self.content = None
         self.puts = 0
+
+    def fill(self):
+        """Store values of which the notation omits a part."""
+        self.content = collections.deque([1, 2], maxlen=2)
+        self.times = [datetime(2027, 1, 31, 10, tzinfo=zoneinfo.ZoneInfo("Europe/Berlin"))]
 
     def put(self, content):
         self.content = content

@@ -9,7 +9,7 @@ from support.cluster import Cluster
 
 pytestmark = pytest.mark.long
 
-SHORT_NAME = re.compile(r"^…[0-9a-f]{8}$")
+UUID = re.compile(r"^[0-9a-f-]{32,36}$")
 
 
 @pytest.fixture(scope="module")
@@ -32,7 +32,8 @@ def test_table_has_short_names_plain_values_and_no_secrets(page):
     page.goto("/#/objects?class=Article&index=by_tag&value0=gin")
     expect(page.locator("#page th")).to_contain_text(["Name", "tags", "created", "title", "author"])
     cells = rows(page).first.locator("td")
-    expect(cells).to_contain_text([SHORT_NAME, re.compile("^gin$"), re.compile(r"^\w+ on gin$")])
+    expect(cells).to_contain_text([UUID, re.compile("^gin$"), re.compile(r"^\w+ on gin$")])
+    assert cells.first.locator("a").bounding_box()["width"] < 100
     page.goto("/#/objects?class=Article&index=by_tag")
     expect(rows(page)).to_have_count(8)
     page.goto("/#/objects?class=Article")

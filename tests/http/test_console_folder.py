@@ -1,15 +1,17 @@
 """`concoord console` with a folder, as a new user meets it, in Chromium."""
 
+import collections
 import contextlib
 import datetime
 import decimal
+import pathlib
 import re
 import uuid
 from types import SimpleNamespace
 
 import console_sales
 import pytest
-from console_sales import Address, Box, Customer, Order, Plan
+from console_sales import Address, Box, Customer, Order, Plan, Right
 from playwright.sync_api import expect
 from support.browser import (
     PHONE_WIDTH,
@@ -43,6 +45,7 @@ ODD_NAMES = [
     "x" * 101,
     "two\nlines",
     "None",
+    str(uuid.UUID(int=7)),
 ]
 
 VALUES = [
@@ -58,6 +61,12 @@ VALUES = [
     [datetime.datetime(2027, 1, 31, 10, 0, 1, 2, datetime.UTC), datetime.date(2027, 1, 31)],
     [datetime.time(10), uuid.UUID(int=7), b"\xff'", 1 + 2j, float("-inf")],
     datetime.timedelta(1, 2, 3),
+    decimal.Decimal(12),
+    datetime.time(10),
+    uuid.UUID(int=7),
+    collections.defaultdict(None, a=1),
+    pathlib.PosixPath("a/b"),
+    Right.READ | Right.WRITE,
     Plan.GOLD,
     [Address("Ulm", 2)],
 ]
@@ -201,7 +210,7 @@ def test_reference_links_to_any_name_and_shows_it_as_it_is(shop, page):
         page.goto(object_address("Order", f"odd-{number}"))
         panel(page, "State").get_by_role("link").click()
         email = node(page, "email").locator(".verbatim")
-        assert email.text_content() == f"{name}@odd"[:100] + "…" * (len(name) > 100)
+        assert email.text_content() == (f"'{name[:100]}'…" if len(name) > 100 else f"{name}@odd")
         if "\n" in name:
             assert (
                 email.bounding_box()["height"] > 1.9 * node(page, "closed").bounding_box()["height"]
@@ -292,7 +301,7 @@ def test_edit_takes_what_the_state_shows(shop, page):
 
     node(page, "'key.1'").locator(".type").click()
     page.keyboard.type("['no']\n")
-    expect(form.locator("output")).to_contain_text("select “Allow another type”")
+    expect(form.locator("output")).to_contain_text("expected True or False")
     form.get_by_label("Allow another type").check()
     form.get_by_role("button", name="Replace", exact=True).click()
     until(lambda: box.content["key.1"] == ["no"])
@@ -300,6 +309,43 @@ def test_edit_takes_what_the_state_shows(shop, page):
     form.get_by_role("button", name="Delete the item").click()
     expect(form.locator("output")).to_contain_text("deleted ['no']")
     assert "key.1" not in box.content
+
+
+def test_edit_loses_nothing_that_the_state_omits(shop, page):
+    box = shop.db.get(Box, "omitted")
+    box.fill()
+    page.goto(object_address("Box", "omitted"))
+    form = panel(page, "Edit")
+    for key in "content", "times":
+        node(page, key).locator(".type").click()
+        page.keyboard.press("Enter")
+        expect(form.locator("output")).to_contain_text(f"{key}: ")
+    assert box.content.maxlen == 2
+    assert str(box.times[0].tzinfo) == "Europe/Berlin"
+
+    box.put("x" * 300)
+    shown = node(page, "content").locator(".verbatim")
+    shown.click()
+    expect(form.get_by_label("Replace by")).to_have_value("x" * 300)
+    search(page, "Replace by", shown.text_content())
+    expect(form.locator("output")).to_contain_text("shortened")
+
+
+def test_click_on_an_item_without_a_path_chooses_its_container(shop, page):
+    shop.db.get(Box, "twins").put({1: "number", "1": "text", "tags": {"gift"}})
+    page.goto(object_address("Box", "twins"))
+    form = panel(page, "Edit")
+    delete = form.get_by_role("button", name="Delete the item")
+    node(page, "number").locator(".type").click()
+    expect(form.get_by_label("Path")).to_have_value("content")
+    expect(delete).to_be_hidden()
+    node(page, "text").locator(".type").click()
+    expect(form.get_by_label("Path")).to_have_value("content.'1'")
+    expect(delete).to_be_visible()
+    panel(page, "State").get_by_role("button", name="'tags'").click()
+    node(page, "gift").locator(".type").click()
+    expect(form.get_by_label("Path")).to_have_value("content.tags")
+    expect(delete).to_be_hidden()
 
 
 def test_dead_jobs_are_announced_with_their_reason(shop, page):
@@ -311,9 +357,13 @@ def test_dead_jobs_are_announced_with_their_reason(shop, page):
 
     for number in range(33):
         charge.start(id=f"charge-{number}")
+    # These queues fill the first page of the list of queues.
+    for number in range(50):
+        Jobs(session=shop.db, name=f"aside-{number}").pause()
     shop.db.get(Box, "before-the-worker").put(1)
     with jobs.worker():
         until(lambda: jobs.counts()["states"]["dead"] == 33)
+    page.reload()
     expect(page.locator("#pages").get_by_role("link", name="Jobs")).to_have_text("Jobs 33 dead")
     latest = rows(panel(page, "Latest calls"))
     expect(latest.filter(has_text="before-the-worker")).to_have_count(1)
@@ -326,6 +376,8 @@ def test_dead_jobs_are_announced_with_their_reason(shop, page):
     reason = rows(page).first.locator("code")
     expect(reason).to_have_text("FatalJobError: card declined by the bank")
     expect(reason).to_be_in_viewport(ratio=1)
+    for number in range(50):
+        concoord.remove(Jobs(session=shop.db, name=f"aside-{number}"))
     page.goto("/#/jobs")
     expect(rows(page).get_by_role("link", name="33 dead")).to_be_in_viewport(ratio=1)
     assert page.evaluate("document.documentElement.scrollWidth") <= PHONE_WIDTH
@@ -333,12 +385,19 @@ def test_dead_jobs_are_announced_with_their_reason(shop, page):
 
 def test_search_takes_a_time_as_the_table_shows_it_and_none(shop, page):
     shop.db.get(Customer, "gone", email="gone@example.org").close_account()
-    page.goto("/#/objects?class=Customer&index=by_closed")
-    closed = rows(page).filter(has_text="gone@").locator("td:nth-child(2)")
+    page.goto("/#/objects?class=Customer&prefix=gone")
+    closed = rows(page).locator("td:nth-child(3)")
     expect(closed).to_have_text(re.compile(r"^[\d-]+ \d\d:\d\d UTC$"))
     shown = closed.text_content()
+    page.goto("/#/objects?class=Customer&index=by_closed")
     search(page, "closed is", shown)
     expect(names_in(page)).to_have_text(["gone"])
+    exact = rows(page).locator("td:nth-child(2)").text_content()
+    search(page, "email is", "gone@example.org")
+    expect(page.locator("#page")).to_contain_text("Write the exact time.")
+    search(page, "closed is", exact)
+    expect(names_in(page)).to_have_text(["gone"])
+    page.get_by_label("email is").fill("")
     search(page, "closed is", "None")
     expect(names_in(page).filter(has_text="Zoë")).to_have_count(1)
     expect(names_in(page).filter(has_text="gone")).to_have_count(0)

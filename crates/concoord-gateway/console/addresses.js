@@ -26,13 +26,17 @@ export const nameOf = (name) => (name === "" ? element("em", {}, "no name") : el
 export const classLink = (className) =>
   element("a", { href: address("objects", { class: className }), title: className }, shortName(className));
 
-const UUID = /\b[0-9a-f]{8}(?:-?[0-9a-f]{4}){4}([0-9a-f]{8})\b/gi;
+const START_OF_UUID = /\b([0-9a-f]{8}(?:-?[0-9a-f]{4}){4})(?=[0-9a-f]{8}\b)/i;
 
-/** Returns a link to an object. Of a UUID in its name, it shows only the end: the beginning may be a time. */
+/**
+ * Returns a link to an object. Of a UUID in its name, only the end is visible: the beginning may be a time.
+ * A copy of the link's text has the whole name.
+ */
 export function objectLink({ class: className, name }) {
-  const shown = name.replace(UUID, "…$1");
   const href = address("object", { class: className, name });
-  return element("a", shown === name ? { href } : { href, title: plain(name) }, nameOf(shown));
+  const parts = name.split(START_OF_UUID).map((part, at) => (at % 2 ? element("span.elided", {}, part) : part));
+  if (parts.length === 1) return element("a", { href }, nameOf(name));
+  return element("a", { href, title: plain(name) }, element("span.verbatim", {}, parts));
 }
 
 /** Returns the class and the name of an object, with a link to it. */

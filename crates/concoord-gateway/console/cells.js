@@ -11,9 +11,9 @@ import { muted } from "./widgets.js";
 
 const COLOURS = { bytes: "string", int: "number", float: "number", Decimal: "number", bool: "constant" };
 const NAME_TYPES = ["str", "int", "UUID"];
-const UNWRAPPED = ["$uuid", "$datetime", "$date", "$time", "$decimal", "$int"];
+const UNWRAPPED = ["$datetime", "$date", "$int"];
 
-/** Inside a container, such a value is shown with its type. `1.5` would be read as a float. */
+/** Such a value is shown with its type. Otherwise `1.5` would be read as a float, and `10:00:00` as a text. */
 const WRAPPED_TYPES = ["Decimal", "UUID", "datetime", "date", "time", "timedelta"];
 
 const BRACKETS = new Map([
@@ -23,6 +23,7 @@ const BRACKETS = new Map([
   ["frozenset", ["frozenset({", "})"]],
   ["deque", ["deque([", "])"]],
   ["dict", ["{", "}"]],
+  ["defaultdict", ["defaultdict({", "})"]],
   ["Counter", ["Counter({", "})"]],
   ["OrderedDict", ["OrderedDict({", "})"]],
 ]);
@@ -51,10 +52,10 @@ export function textOf(node, parent) {
   if (node.type === "NoneType") return element("span.muted", { title: "None" }, "–");
   const name = parent && nameIn(node);
   if (typeof name === "string") return objectLink({ class: parent, name });
-  if (node.type === "str" && node.truncated) return element("span.verbatim", {}, unquoted(node.text));
+  // With its quotes, a shortened text can't be typed back in place of the whole one.
+  if (node.type === "str" && node.truncated) return element("span.verbatim", {}, `'${unquoted(node.text).slice(0, -1)}'…`);
   if (node.type === "str") return textElement(unquoted(node.text));
-  // A bare duration would look like a time of day.
-  const text = node.type === "timedelta" || node.children ? notationOf(node) : node.text;
+  const text = node.type === "date" || node.type === "datetime" ? node.text : notationOf(node);
   return element(`code.${Object.hasOwn(COLOURS, node.type) ? COLOURS[node.type] : ""}`, {}, text);
 }
 
@@ -68,7 +69,7 @@ export function notationOf(node, parent) {
   }
   if (node.truncated) return text;
   if (type === "str") return value(unquoted(text));
-  if (!children) return WRAPPED_TYPES.includes(type) && !text.startsWith(type) ? `${type}(${text})` : text;
+  if (!children) return WRAPPED_TYPES.includes(type) && !text.startsWith(type) ? [muted(`${type}(`), text, muted(")")] : text;
   if (children.length === 0) return text;
   const brackets = BRACKETS.get(type);
   // The key of an item differs from its step: it has quotes, or the step is a number.
@@ -85,13 +86,19 @@ export function typedValue(node) {
   const isWhole = (it) => !it.truncated && it.type !== "SortedDict" && (it.children ?? []).every(isWhole);
   if (!isWhole(node)) return "";
   if (node.type === "str") return typedText(unquoted(node.text));
-  return node.type === "NoneType" ? "None" : textOf(node).textContent;
+  if (node.type === "NoneType") return "None";
+  const text = textOf(node).textContent;
+  // The short text of a container of another class may lack items.
+  return text.includes("…") && tryRead(text) === undefined ? "" : text;
 }
 
-/** Returns the content of the table cell for an attribute. `attribute` may be a path such as `address.city`. */
-export function cellOf(className, attribute, node) {
+/**
+ * Returns the content of the table cell for an attribute. `attribute` may be a path such as `address.city`.
+ * A time has its seconds only in a column of the searched index, where it may be typed as an exact value.
+ */
+export function cellOf(className, attribute, node, { isIndexed = false } = {}) {
   const parent = parentClassOf(className, attribute);
-  if (node.type === "datetime") return element("span", { title: node.text }, toMinutes(node.text));
+  if (node.type === "datetime" && !isIndexed) return element("span", { title: node.text }, toMinutes(node.text));
   if (node.type === "SortedDict") return muted(count(node.size, "item"));
   return node.children ? element("code", {}, notationOf(node, parent)) : textOf(node, parent);
 }
@@ -101,8 +108,9 @@ export function keyCellOf(className, attribute, json) {
   if (json === null) return textOf({ type: "NoneType" });
   const form = UNWRAPPED.find((it) => typeof json === "object" && it in json);
   const text = form ? json[form] : json;
-  if (typeof text === "object" || typeof text === "boolean") return element("code", {}, value(json));
   const parent = parentClassOf(className, attribute);
+  if (parent && json.$uuid) return objectLink({ class: parent, name: json.$uuid });
+  if (typeof text === "object" || typeof text === "boolean") return element("code", {}, value(json));
   if (parent) return objectLink({ class: parent, name: String(text) });
   return typeof json === "string" ? textElement(json) : element("span.verbatim", {}, String(text));
 }

@@ -18,6 +18,7 @@ export class EditPanel extends Panel {
   #newValue = valueField({ required: true });
   #expected = valueField({ placeholder: "anything" });
   #changesType = element("input", { type: "checkbox" });
+  #remove = element("button", { type: "button", onclick: (click) => this.#delete(click) }, "Delete the item");
   #output = element("output", {});
   #details;
 
@@ -35,8 +36,11 @@ export class EditPanel extends Panel {
     });
   }
 
-  /** Fills the form with a path, and with the present value in its `node` of the state. */
-  choose(path, node) {
+  /**
+   * Fills the form with a path, and with the present value in its `node` of the state. `isContainer` tells that
+   * the user has clicked an item that has no path, and so gets the container of that item.
+   */
+  choose({ path, node, isContainer }) {
     if (this.node.hidden) return;
     this.#details.open = true;
     this.#path.value = path;
@@ -44,6 +48,7 @@ export class EditPanel extends Panel {
     this.#expected.value = "";
     this.#changesType.checked = false;
     this.#path.dispatchEvent(new Event("input", { bubbles: true }));
+    this.#remove.hidden = isContainer;
     this.#report("");
     this.#newValue.focus();
     this.#newValue.select();
@@ -59,11 +64,13 @@ export class EditPanel extends Panel {
       element("label", {}, "Only if it is now", this.#expected),
       element("label.choice", {}, this.#changesType, "Allow another type"),
     );
-    const replace = () =>
-      this.#send({ ...this.#field(this.#newValue, "changes", "texts"), change_types: this.#changesType.checked });
+    const replace = () => {
+      const { checked } = this.#changesType;
+      return this.#send({ ...this.#field(this.#newValue, "changes", "texts", checked), change_types: checked });
+    };
     const buttons = sendOnce(form, { first: "Replace", again: "Replace again" }, replace);
-    const remove = element("button", { type: "button", onclick: (click) => this.#delete(click) }, "Delete the item");
-    form.append(element("div.actions", {}, buttons, remove), this.#output);
+    this.#path.addEventListener("input", () => (this.#remove.hidden = false));
+    form.append(element("div.actions", {}, buttons, this.#remove), this.#output);
     return form;
   }
 
@@ -73,8 +80,8 @@ export class EditPanel extends Panel {
   }
 
   /** Returns the part of the body for a field, under the key for values or under the key for texts. */
-  #field({ value: input }, ofValues, ofTexts) {
-    const json = valueOf(input);
+  #field({ value: input }, ofValues, ofTexts, changesType = false) {
+    const json = valueOf(input, changesType);
     return json === undefined ? { [ofTexts]: { [this.#path.value]: input } } : { [ofValues]: { [this.#path.value]: json } };
   }
 
@@ -100,13 +107,14 @@ export class EditPanel extends Panel {
 }
 
 /**
- * Returns the value of an input whose brackets or quotes tell its type, and of `None`. Returns `undefined` for
- * other inputs, such as `1.10`: only the worker knows the present type, so it converts them or gives the advice.
+ * Returns the value of an input, or `undefined` if the worker must read the input as a text. Only the worker can keep
+ * what the notation omits, such as the `maxlen` of a deque or the name of a time zone. But for a present `str`, the
+ * worker takes every input as it is. So `None`, a quoted text and a value of another type are sent as values.
  */
-function valueOf(input) {
+function valueOf(input, changesType) {
   try {
     const json = argumentOf(input, {}, {});
-    return json === null || (json !== input && /[\])}'"]$/.test(input.trim())) ? json : undefined;
+    return json !== input && (changesType || json === null || typeof json === "string") ? json : undefined;
   } catch (error) {
     if (error instanceof NotationError) return undefined;
     throw error;

@@ -20,7 +20,11 @@ function requestFor(route, search) {
   const values = [];
   while (`value${values.length}` in search) values.push(valueOf(search[`value${values.length}`]));
   const [start, stop] = [search.start, search.stop].map((input) => input && searchTextOf(valueOf(input)));
-  const minute = !start && !stop && minuteOf(values.at(-1));
+  const minute = minuteOf(values.at(-1));
+  if (values.slice(0, -1).some(minuteOf) || (minute && (start || stop))) {
+    const detail = "A time without seconds stands for a whole minute, so no condition can follow it. Write the exact time.";
+    throw new Problem({ type: "bad-request", detail });
+  }
   const value = (minute ? values.slice(0, -1) : values).map(searchTextOf);
   return [pathOf(route, search.class, search.index), { value, start, stop, ...minute }];
 }

@@ -20,7 +20,8 @@ export function argumentOf(input, schema, components) {
   const all = alternativesOf([schema], components);
   const options = all.filter((it) => it.type !== "null");
   if (options.every((it) => it.type === "string" && !it.format && !it.enum && !it.contentEncoding)) {
-    // The parameter takes only texts, so no input is a mistake.
+    if (/^['"].*['"]…$/s.test(input)) throw new NotationError("This text was shortened with …. Give the whole text.");
+    // The parameter takes only texts, so no other input is a mistake.
     const json = tryRead(input);
     return typeof json === "string" || (json === null && options.length < all.length) ? json : input;
   }

@@ -14,6 +14,7 @@ import { valueClasses } from "./classes.js";
  * @property {string} name
  * @property {string} kind
  * @property {boolean} hashable
+ * @property {boolean} [is_flag] Whether the members of an enum can be combined.
  * @property {string[]} [fields]
  * @property {string[]} [required]
  * @property {Record<string, Json>} [members] The fields of each member of an enum.
@@ -32,7 +33,7 @@ const COMPLEX = /\((-?[\d.]+(?:e[-+]\d+)?)([-+][\d.]+(?:e[-+]\d+)?)j\)|(-?[\d.]+
 const MOMENT = /\d{4}-\d\d-\d\d([T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?: UTC|Z|[-+]\d\d:\d\d(?::\d\d)?)?)?/y;
 const DURATION = /(?:(-?\d+) days?, )?(\d+):(\d\d):(\d\d)(?:\.(\d{6}))?\)/y;
 const UUID = /[\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}/y;
-const NAME = /-?[\p{ID_Start}_]\p{ID_Continue}*(?:\.[\p{ID_Start}_]\p{ID_Continue}*)*|–/uy;
+const NAME = /-?[\p{ID_Start}_]\p{ID_Continue}*(?:[.|][\p{ID_Start}_]\p{ID_Continue}*)*|–/uy;
 const KEYWORD = /([\p{ID_Start}_]\p{ID_Continue}*)\s*=/uy;
 
 /** An input that looks like this is never a plain text. It is a value, or a mistake. */
@@ -375,7 +376,10 @@ function construct(name, given) {
     const fields = { ...defaults, ...bind(name, given, Object.keys(defaults), required) };
     return { $instance: { kind: "dataclass", module: "concoord.common", name, fields } };
   }
+  if (name === "PosixPath" || name === "PurePosixPath")
+    return { $instance: { kind: "dataclass", module: "pathlib", name, fields: bind(name, given, ["root"], ["root"]) } };
   const found = classNamed(name) ?? fail(`No hosted module has the class ${name}.`);
+  if (found.is_flag) return instanceOf(found, bind(name, given, ["name", "value"], ["name", "value"]));
   if (!found.fields) fail(`Write a member of ${name} as in ${name}.${Object.keys(found.members ?? {})[0]}.`);
   return instanceOf(found, bind(name, given, found.fields, found.required ?? []));
 }
@@ -405,9 +409,13 @@ function memberOf(dotted) {
   const name = dotted.slice(0, dot);
   const found = classNamed(name);
   if (!found?.members) fail(`No hosted module has the enum ${name}.`);
-  const member = dotted.slice(dot + 1);
-  if (!Object.hasOwn(found.members, member)) fail(`${name} has the members ${Object.keys(found.members).join(", ")}.`);
-  return instanceOf(found, found.members[member]);
+  const { members } = found;
+  const names = found.is_flag ? dotted.slice(dot + 1).split("|") : [dotted.slice(dot + 1)];
+  if (!names.every((it) => Object.hasOwn(members, it))) fail(`${name} has the members ${Object.keys(members).join(", ")}.`);
+  if (names.length === 1) return instanceOf(found, members[names[0]]);
+  if (names.some((it) => members[it].value === undefined)) fail(`The flags of ${name} are too large for the console.`);
+  const bits = names.reduce((sum, it) => sum | BigInt(members[it].value), 0n);
+  return instanceOf(found, { name: names.join("|"), value: Number(bits) });
 }
 
 /** @param {string} input */

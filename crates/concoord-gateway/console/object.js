@@ -22,7 +22,7 @@ export function objectPage({ class: className = "", name = "" }, signal) {
   const summary = element("p.muted", {});
   const lastChange = element("p.lead", {});
   const [parties, timers] = ["Holders and waiters", "Timers"].map((title) => new Panel(title));
-  const tree = new StateTree(object, signal, (path, node) => editor.choose(path, node));
+  const tree = new StateTree(object, signal, (choice) => editor.choose(choice));
   let record;
   const onRecords = (records) => {
     record = records.find(isChange);

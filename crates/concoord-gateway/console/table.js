@@ -193,7 +193,7 @@ export class ObjectTable {
   #row(object, indexed, attributes) {
     const { fields, description, change } = this.#rows.get(keyOf(object)) ?? {};
     const cell = (...content) => element("td", {}, content);
-    const attribute = (key) => fields?.has(key) && cellOf(object.class, key, fields.get(key));
+    const attribute = (key) => fields?.has(key) && cellOf(object.class, key, fields.get(key), { isIndexed: indexed.includes(key) });
     // With `each`, an object has a row for each item.
     const each = indexesOf(object.class)[this.#query.index]?.each;
     return element(

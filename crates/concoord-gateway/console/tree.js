@@ -1,6 +1,6 @@
 // The state of an object as a tree. The gateway sends its top, and other parts on request.
 
-import { notationOf, textOf } from "./cells.js";
+import { notationOf, textOf, typedValue } from "./cells.js";
 import { loadApi, parentClassOf } from "./classes.js";
 import { element } from "./dom.js";
 import { number } from "./format.js";
@@ -24,8 +24,9 @@ const isBranch = (node) => node.children?.length > 0 || node.next === 0;
 
 const isPaged = (node) => node.type === "SortedDict" && node.size > PAGE_ITEMS;
 
-/** An edit can't name an item of these. */
-const UNORDERED = ["set", "frozenset"];
+/** Whether an edit can name a child. The items of a set have no names, and the name `1` means the key `'1'` if that exists. */
+const hasPath = (child, outer) =>
+  !["set", "frozenset"].includes(outer.type) && !outer.children.some((other) => other.key === `'${child.key}'`);
 
 /** Loads the rest of each shortened text below a node that is the name of another object. A link needs all of it. */
 export async function completeNames(object, node, signal, path = []) {
@@ -58,7 +59,7 @@ export class StateTree extends Panel {
   /** The texts at the last refresh, by the JSON of their path. */
   #texts = new Map();
 
-  /** `onChoice` gets the path and the node of a value that the user clicks. */
+  /** `onChoice` gets the value that the user clicks, as `EditPanel.choose` takes it. */
   constructor(object, signal, onChoice) {
     super("State", { denial: needs("Showing the attributes", "--admin") });
     this.#className = object.class;
@@ -158,16 +159,21 @@ export class StateTree extends Panel {
     return element("li", { key: id }, element("div.node", { onclick: (click) => this.#choose(click, path) }, key, text, type), rest);
   }
 
-  #choose(click, path) {
+  async #choose(click, path) {
     // The user may select a text to copy it.
     if (click.target.closest("a, button") || !getSelection().isCollapsed) return;
     const nodes = [];
     for (const step of path) {
       const outer = nodes.at(-1) ?? this.#root;
-      if (UNORDERED.includes(outer.type)) break;
-      nodes.push(outer.children.find((child) => child.step === step));
+      const inner = outer.children.find((child) => child.step === step);
+      if (!hasPath(inner, outer)) break;
+      nodes.push(inner);
     }
-    if (nodes[0].key !== TIMERS) this.#onChoice(nodes.map(nameInEdit).join("."), nodes.at(-1));
+    const shown = nodes.at(-1);
+    if (!shown || nodes[0].key === TIMERS) return;
+    // A request for the value itself gives more of it. If that request fails, the user types the value.
+    const more = typedValue(shown) ? null : await this.#read(path.slice(0, nodes.length)).catch(() => null);
+    this.#onChoice({ path: nodes.map(nameInEdit).join("."), node: more ?? shown, isContainer: nodes.length < path.length });
   }
 
   #pager({ offset = 0, children = [], size }, path) {

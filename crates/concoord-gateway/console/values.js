@@ -16,8 +16,8 @@ export function quoted(text) {
 }
 
 function instance({ kind, name, fields = {} }) {
-  // A combination of flags has no name of its own.
-  const isMember = kind?.endsWith("enum") && /^[^|]+$/.test(fields.name ?? "");
+  // An empty combination of flags has no name.
+  const isMember = kind?.endsWith("enum") && fields.name;
   return isMember ? token("constant", `${name}.${fields.name}`) : [name, "(", separated(named(Object.entries(fields))), ")"];
 }
 

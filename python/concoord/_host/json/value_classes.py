@@ -37,7 +37,8 @@ def _described(cls: type) -> dict[str, Any] | None:
     if issubclass(cls, enum.Enum):
         members = {name: _member_fields(it) for name, it in cls.__members__.items()}
         kind = "valueenum" if issubclass(cls, (int, str)) else "enum"
-        return {**names, "kind": kind, "hashable": True, "members": members} if members else None
+        described = {**names, "kind": kind, "hashable": True, "members": members}
+        return {**described, "is_flag": issubclass(cls, enum.Flag)} if members else None
     fields = fields_of(cls)
     if not fields:
         return None
