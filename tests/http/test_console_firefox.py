@@ -7,6 +7,7 @@ import console_sales
 import pytest
 from console_sales import Box, Customer, Order
 from support.browser import PHONE_WIDTH, console_link, object_address
+from support.waiting import until
 
 import concoord
 from concoord.exception import FatalJobError
@@ -42,6 +43,11 @@ def tab(browser, shop):
     return browser
 
 
+def focused(tab):
+    """`:focus` matches nothing in a window without a screen."""
+    return tab.evaluate("document.activeElement.textContent")
+
+
 def test_overview_history_and_worker_are_shown(shop, tab):
     shop.db.get(Box, "shown").put([1.0, "a"])
     tab.find("#members h2", str(shop.folder))
@@ -57,7 +63,7 @@ def test_table_keeps_its_page_and_focus_and_finds_a_name(tab):
     tab.find("td", "{'bulk'}")
     tab.click("a.button", "Next")
     tab.find("td", "o25")
-    tab.find("a:focus", "Next")
+    until(lambda: focused(tab) == "Next")
     tab.type(firefox.ENTER)
     tab.find("td", "o50")
     tab.reload()
@@ -65,7 +71,7 @@ def test_table_keeps_its_page_and_focus_and_finds_a_name(tab):
     tab.click("td a", "o49")
     tab.find("h1", "Order / o49")
     tab.evaluate("history.back()")
-    tab.find("a:focus", "o49")
+    until(lambda: focused(tab) == "o49")
 
     tab.click("#classes a", "Customer")
     tab.type("/zoë")

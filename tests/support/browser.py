@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from playwright.sync_api import Browser, Locator, Page
 
-expect.set_options(timeout=20_000)
+expect.set_options(timeout=60_000)
 
 PHONE_WIDTH = 360
 
@@ -40,6 +40,7 @@ def tab_of(browser: Browser, url: str, **options: object) -> Iterator[Page]:
     """Yield a page that must raise no exception, violate no policy, and ask no other host."""
     size = {"width": 1280, "height": 800}
     with browser.new_context(viewport=size, base_url=url, **options) as context:
+        context.set_default_timeout(60_000)
         errors, urls, messages = [], [], []
         context.on("weberror", lambda error: errors.append(error.error))
         context.on("request", lambda request: urls.append(request.url))

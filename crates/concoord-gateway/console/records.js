@@ -69,14 +69,15 @@ const code = (text) => element("code", {}, text);
 /** Says which paths an edit has changed, with their values if the class is recorded. A long list is cut. */
 function editOf({ value: changes }) {
   if (!Array.isArray(changes) || changes.length === 0) return "edit";
-  const describeChange = ({ path, old, new: replacement, deleted }) => [
-    deleted ? "deleted " : "edited ",
-    element("code.method", {}, path),
-    old !== undefined && [": ", code(old)],
-    !deleted && replacement !== undefined && [" → ", code(replacement)],
-  ];
   return separated(changes.map((change) => (change.path ? describeChange(change) : "…")));
 }
+
+const describeChange = ({ path, old, new: replacement, deleted }) => [
+  deleted ? "deleted " : "edited ",
+  element("code.method", {}, path),
+  old !== undefined && [": ", code(old)],
+  !deleted && replacement !== undefined && [" → ", code(replacement)],
+];
 
 /** A longer result is folded. */
 const RESULT_CHARS_MAX = 60;
