@@ -32,7 +32,7 @@ def describe_value_classes(
     return sorted(described, key=lambda it: (it["module"], it["name"]))
 
 
-def _described(cls: type) -> dict[str, Any] | None:
+def _described(cls: Any) -> dict[str, Any] | None:
     names = {"module": module_name(cls), "name": cls.__qualname__}
     if issubclass(cls, enum.Enum):
         members = {name: _member_fields(it) for name, it in cls.__members__.items()}
