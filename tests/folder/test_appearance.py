@@ -96,6 +96,7 @@ def test_status_has_the_path_the_health_and_the_classes(opened) -> None:
         ("top --member 127.0.0.1:1", "omit it for a folder"),
         ("upgrade --wait", "is converted when it is opened"),
         ("call add [1]", "--class"),
+        ("call get --name tea", "--class"),
     ],
 )
 def test_command_for_a_cluster_is_refused(opened, line: str, advice: str) -> None:
@@ -143,4 +144,5 @@ def test_counter_appears_once_it_is_used(project: Project) -> None:
     assert has_counter() == [False, False, False]
     assert project.output(PROGRAM + "print(concoord.create(db.get(Counter), 7))") == "True"
     assert has_counter() == [True, True, True]
-    assert output(project, "call increment_and_get") == "8\n"
+    assert output(project, "call --class Counter add_and_get [-7]") == "0\n"
+    assert has_counter() == [True, True, True], "it was created with an argument"

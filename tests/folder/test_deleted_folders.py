@@ -101,6 +101,7 @@ def test_moved_folder_ends_its_sessions_and_loses_nothing(project: Project) -> N
         until(lambda: program.ask("is_watching()") == "False")
         error = program.ask("outcome(cart.add, 2)")
         assert error.startswith(f"FolderError: {project.data} was moved while it was open")
+        assert "a call that was running may have taken effect" in error
         assert program.ask("concoord.open('./moved').get(shop.Cart, 'ada').add(3)") == "2"
     until(lambda: not project.processes())
     assert not list(moved.glob("*/socket-*"))

@@ -114,6 +114,22 @@ def test_refused_open_advises_a_migration_and_no_options(project: Project) -> No
     assert "concoord upgrade" not in error
 
 
+def test_advice_works_for_a_version_that_a_rollback_has_undone(project: Project) -> None:
+    def write(field: str) -> None:
+        item = f"\n@dataclasses.dataclass\nclass Item:\n    {field}: int = 0\n"
+        project.write("shop.py", "import dataclasses" + SHOP + item)
+
+    for field in "grams", "cents":
+        write(field)
+        project.output(OPEN)
+    notes(project, "upgrade", "--rollback")
+    write("grams")
+    project.output(OPEN + "cart.add(shop.Item(50))")
+    write("cents")
+    dropped = project.follow_advice(project.error(OPEN), "upgrade")
+    assert dropped.returncode == 0, dropped.stderr
+
+
 def test_class_of_a_script_under_the_profiler_is_refused_with_advice(project: Project) -> None:
     opens = "\nif __name__ == '__main__':\n    concoord.open('./data', Cart)\n"
     project.write("script.py", SHOP + opens)

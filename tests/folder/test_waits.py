@@ -11,7 +11,6 @@ import sys
 import time
 from pathlib import Path
 
-import pytest
 from support.folders import OPEN, SHOP, Project, Terminal
 from support.packages import kill_everything
 from support.waiting import until
@@ -65,19 +64,21 @@ def test_program_names_the_repeated_call_that_hangs(project: Project) -> None:
         program.read_until(notice)
 
 
-@pytest.mark.parametrize("waiting", ["input('open')", "with db: input('open')"])
-def test_program_does_not_wait_for_a_stuck_replica_after_ctrl_c(project: Project, waiting) -> None:
+def test_program_does_not_wait_for_an_endless_method_after_ctrl_c(project: Project) -> None:
+    project.write(
+        "shop.py", SHOP + "\n    def spin(self):\n        while True:\n            pass\n"
+    )
     patient = "concoord._client.folder.presence._END_SECONDS_MAX = 3600\n"
-    with terminal(project, OPEN + patient + waiting) as program:
-        program.read_until("open")
-        replica = project.replica()
-        os.kill(replica, signal.SIGSTOP)
+    with terminal(project, OPEN + patient + "cart.spin()") as program:
+        program.read_until("waiting for the call shop.Cart.spin")
+        # The replica would give the method up after some seconds.
+        os.kill(project.replica(), signal.SIGSTOP)
         try:
             program.process.send_signal(signal.SIGINT)
             program.read_until("ends by itself. Don't copy the folder until then")
             program.process.wait()
         finally:
-            os.kill(replica, signal.SIGCONT)
+            kill_everything(project)
 
 
 def test_watcher_of_an_idle_program_wakes_twice_a_second(project: Project) -> None:

@@ -3,9 +3,8 @@
 use std::io::{self, Read};
 use std::time::Duration;
 
-use concoord::{
-    CallOptions, Client, Error, Guard, Interface, ObjectName, Options as ClientOptions,
-};
+use concoord::{CallOptions, Client, Error, Guard, ObjectName, Options as ClientOptions};
+use concoord_core::builtin::counter;
 use concoord_json::{
     AsJson, AsPlainJson, arguments, convert_durations, exception_to_json, float_texts, to_json,
 };
@@ -75,12 +74,8 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let is_default = object.class.is_empty() && !is_operation;
     let class = if is_default { client.status()?.class } else { object.class.clone() };
     let is_built_in = builtin::interface(&class).is_some();
-    // The default class of a folder is the built-in counter, which few users mean.
-    let lacks_method = |it: &Interface| it.method(&options.method).is_none();
-    if is_default
-        && builtin::interface(&class).is_some_and(lacks_method)
-        && options.cluster.open_folder().is_some()
-    {
+    // The default class of a folder is the built-in counter, which the user has not chosen.
+    if is_default && class == counter::CLASS && options.cluster.open_folder().is_some() {
         return Err(Failure::usage("name the class of the method with --class"));
     }
     convert_durations((&class, &options.method), &mut arguments, parse_seconds)

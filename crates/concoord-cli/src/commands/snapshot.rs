@@ -247,7 +247,11 @@ fn describe(
     // A folder has no members, and the user has not chosen its default class.
     let is_of_folder = view.voters().any(|it| it.address.as_ip().is_some_and(is_folder_address));
     if is_of_folder && let Some(fields) = json.as_object_mut() {
-        fields.retain(|name, value| name != "members" && *value != counter::CLASS);
+        fields.retain(|name, _| match name.as_str() {
+            "members" | "term" | "recovery_epoch" => false,
+            "object" => metadata.class != counter::CLASS,
+            _ => true,
+        });
     }
     Ok(json)
 }

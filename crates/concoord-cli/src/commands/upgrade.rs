@@ -341,9 +341,7 @@ fn check_earlier_files(
             report.earlier_files(earlier);
         }
         if goes_back && !undone.is_empty() {
-            report.warning(&format!(
-                "this upgrade installs the version of {undone_files} that a rollback has undone"
-            ));
+            report.undone_files(&undone_files);
         }
         dropped_constraints.iter().for_each(|text| report.warning(text));
         return Ok(None);

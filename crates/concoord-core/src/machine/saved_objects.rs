@@ -95,8 +95,8 @@ impl SavedObjects {
         mut take: impl FnMut(&ObjectName, SavedPart) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut old = old_records::of(&self.0.state, &self.0.objects)?;
-        let [mut names, objects, mut items, mut timers] =
-            [Kind::Name, Kind::Object, Kind::Item, Kind::Timer].map(|kind| {
+        let [mut names, objects, mut items, mut timers, mut configured] =
+            [Kind::Name, Kind::Object, Kind::Item, Kind::Timer, Kind::Configured].map(|kind| {
                 let Some(old) = &mut old else {
                     return Cursor(section(TABLE, kind as u8).peekable());
                 };
@@ -109,7 +109,9 @@ impl SavedObjects {
             let id = key.get(1..).unwrap_or_default();
             let (_, name) = names.next_of(id)?.ok_or(RestoreError::UnnamedObject)?;
             let name: ObjectName = decoded(&name)?;
-            if is_wanted(&name.class) && !self.is_hidden(id, &name, &state)? {
+            let is_hidden =
+                self.is_placeholder(id, &name, &state)? && configured.next_of(id)?.is_none();
+            if is_wanted(&name.class) && !is_hidden {
                 let cursors = [&mut items, &mut timers];
                 visit_object(id, &name.class, state, cursors, |part| take(&name, part))?;
             }
@@ -117,8 +119,13 @@ impl SavedObjects {
         Ok(())
     }
 
-    /// Whether these parts of a record are the unused counter that a folder was founded with.
-    fn is_hidden(&self, id: &[u8], name: &ObjectName, state: &Bytes) -> Result<bool, RestoreError> {
+    /// Whether these parts of a record are the counter that a folder was founded with, at 0.
+    fn is_placeholder(
+        &self,
+        id: &[u8],
+        name: &ObjectName,
+        state: &Bytes,
+    ) -> Result<bool, RestoreError> {
         if name.class != counter::CLASS || decoded::<ObjectId>(id)? != ObjectId::FIRST {
             return Ok(false);
         }

@@ -189,7 +189,7 @@ def _failure_advice(opening: Opening, outcome: Outcome, command: str) -> str:
 
     `command` repeats the upgrade in a shell.
     """
-    if outcome.needs_force or outcome.earlier_files:
+    if outcome.needs_force or outcome.earlier_files or outcome.has_undone_files:
         command += " --force"
     if outcome.needs_force:
         return (

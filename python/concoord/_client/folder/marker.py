@@ -35,7 +35,8 @@ class Marker:
                 if opened.st_nlink > 0 and not self._path.exists():
                     return (
                         f"{self._path} was moved while it was open, so its sessions have ended. "
-                        "No answered write is lost: open the folder at its new path"
+                        "Open the folder at its new path. No answered write is lost, and a call "
+                        "that was running may have taken effect: check before you repeat it"
                     )
         except OSError:
             # Other errors, such as those of a failing disk, prove nothing.

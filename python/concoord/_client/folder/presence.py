@@ -13,6 +13,7 @@ import os
 import sys
 import threading
 import time
+import traceback
 from typing import TYPE_CHECKING, NamedTuple
 
 from concoord._base.no_fork import no_fork
@@ -49,7 +50,7 @@ The replica allows itself a minute for its last checkpoint.
 """
 
 _INTERRUPTED_END_SECONDS_MAX = 1
-"""The same after Ctrl-C. The replica may be waiting for the method that the user has given up."""
+"""The same at an exit by Ctrl-C during a call. The replica may still be waiting for its method."""
 
 _ANSWER_SECONDS_MAX = 300
 """The longest wait for a replica to answer when a folder is opened, even if calls have no limit."""
@@ -115,7 +116,7 @@ def leave_unused_folders() -> None:
         with no_fork:
             if presence.sessions.keep_folder_open() or not presence.unregister():
                 continue
-        presence.leave(sys.exception())
+        presence.leave(_END_SECONDS_MAX)
 
 
 def leave_all_folders() -> None:
@@ -123,9 +124,19 @@ def leave_all_folders() -> None:
     with no_fork:
         presences = list(_by_address.values())
         _by_address.clear()
+    seconds_max = _INTERRUPTED_END_SECONDS_MAX if _ends_by_interrupted_call() else _END_SECONDS_MAX
     for presence in presences:
-        # Python keeps the exception that ends the program there.
-        presence.leave(getattr(sys, "last_value", None))
+        presence.leave(seconds_max)
+
+
+def _ends_by_interrupted_call() -> bool:
+    """Return whether the program ends because Ctrl-C has interrupted it in this package."""
+    error = getattr(sys, "last_value", None)
+    # At a prompt, the last exception is not the reason for the exit.
+    if not isinstance(error, KeyboardInterrupt) or hasattr(sys, "ps1"):
+        return False
+    frames = traceback.walk_tb(error.__traceback__)
+    return any(it.f_globals.get("__name__", "").startswith("concoord.") for it, _ in frames)
 
 
 def _enter(folder: Folder, client: Client, classes: Sequence[str]) -> Opening:
@@ -247,18 +258,17 @@ class _Presence:
             del _by_address[self.folder.address]
             return True
 
-    def leave(self, cause: BaseException | None) -> None:
-        """Release the folder. `cause` is the exception that makes the program leave, if any.
+    def leave(self, seconds_max: float) -> None:
+        """Release the folder.
 
         If this was the last program, wait until the replica has exited. The folder can then safely
         be copied or deleted.
         """
         self._stop_watcher()
         os.close(self._programs)
-        is_interrupted = isinstance(cause, KeyboardInterrupt)
         # Ignore errors, because the folder may have been deleted in the meantime.
         with contextlib.suppress(OSError):
-            self._wait_for_end(_INTERRUPTED_END_SECONDS_MAX if is_interrupted else _END_SECONDS_MAX)
+            self._wait_for_end(seconds_max)
             if self._watcher is not None:
                 self._console.show_news()
         self._close_files()

@@ -48,6 +48,8 @@ class Outcome:
         """If the migrations contradict those that have run, the newest backup that they fit."""
         self.earlier_files: list[str] = []
         """The files that go back to a version which the folder has had before."""
+        self.has_undone_files = False
+        """Whether a file returns to a version that a rollback has undone."""
         self.needs_force = False
         """Whether the upgrade has failed because it goes back to such a version."""
         self.fits_by_dropping = False
@@ -74,6 +76,8 @@ class Outcome:
                 self.earlier_backup = Backup(event["path"], event["time_ms"])
             case "earlier_files":
                 self.earlier_files = event["files"]
+            case "undone_files":
+                self.has_undone_files = True
             case "needs_force":
                 self.needs_force = True
             case "dropping_fits":

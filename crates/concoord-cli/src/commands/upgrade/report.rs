@@ -54,6 +54,8 @@ enum Event {
     EarlierFiles {
         files: Vec<String>,
     },
+    /// Some files return to a version that a rollback has undone.
+    UndoneFiles,
     /// The upgrade fails, because only `--force` lets these files go back to an earlier version.
     NeedsForce,
     /// The upgrade fails, but would succeed with `--drop-values`.
@@ -103,6 +105,15 @@ impl Report {
         let listed = escape::line(&files.join(", "));
         let text = format!("This upgrade goes back to an earlier version of {listed}.");
         self.tell(&text, &Event::EarlierFiles { files });
+    }
+
+    pub(super) fn undone_files(self, listed: &str) {
+        self.warning(&format!(
+            "this upgrade installs the version of {listed} that a rollback has undone"
+        ));
+        if self == Self::Events {
+            send(&Event::UndoneFiles);
+        }
     }
 
     /// Names the backup from before the `rewriting`.
