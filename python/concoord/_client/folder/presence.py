@@ -13,7 +13,6 @@ import os
 import sys
 import threading
 import time
-import traceback
 from typing import TYPE_CHECKING, NamedTuple
 
 from concoord._base.no_fork import no_fork
@@ -50,7 +49,7 @@ The replica allows itself a minute for its last checkpoint.
 """
 
 _INTERRUPTED_END_SECONDS_MAX = 1
-"""The same at an exit by Ctrl-C during a call. The replica may still be waiting for its method."""
+"""The same if Ctrl-C ends the program. The replica may still be waiting for an endless method."""
 
 _ANSWER_SECONDS_MAX = 300
 """The longest wait for a replica to answer when a folder is opened, even if calls have no limit."""
@@ -124,19 +123,16 @@ def leave_all_folders() -> None:
     with no_fork:
         presences = list(_by_address.values())
         _by_address.clear()
-    seconds_max = _INTERRUPTED_END_SECONDS_MAX if _ends_by_interrupted_call() else _END_SECONDS_MAX
+    seconds_max = _INTERRUPTED_END_SECONDS_MAX if _ends_by_ctrl_c() else _END_SECONDS_MAX
     for presence in presences:
         presence.leave(seconds_max)
 
 
-def _ends_by_interrupted_call() -> bool:
-    """Return whether the program ends because Ctrl-C has interrupted it in this package."""
+def _ends_by_ctrl_c() -> bool:
+    """Return whether the program exits because it has not caught a `KeyboardInterrupt`."""
     error = getattr(sys, "last_value", None)
     # At a prompt, the last exception is not the reason for the exit.
-    if not isinstance(error, KeyboardInterrupt) or hasattr(sys, "ps1"):
-        return False
-    frames = traceback.walk_tb(error.__traceback__)
-    return any(it.f_globals.get("__name__", "").startswith("concoord.") for it, _ in frames)
+    return isinstance(error, KeyboardInterrupt) and not hasattr(sys, "ps1")
 
 
 def _enter(folder: Folder, client: Client, classes: Sequence[str]) -> Opening:
