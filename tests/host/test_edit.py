@@ -413,12 +413,38 @@ def test_edit_drops_no_sorted_dict_in_a_cache(db: LocalObjects, changes: Any) ->
     assert box.ask("self.data.cents, dict(self.data.double)") == (1, {"a": 1})
 
 
+class Notebook:
+    title = ""
+
+    @functools.cached_property
+    def notes(self):  # concoord: ignore
+        return concoord.SortedDict()
+
+    @concoord.readonly
+    def count(self):
+        return len(self.notes)
+
+    def note(self, text):
+        self.notes[text] = None
+
+
+def test_edit_drops_no_sorted_dict_that_a_read_has_cached() -> None:
+    notebook = LocalObjects(Notebook).get(Notebook, "a")
+    concoord.create(notebook)
+    assert notebook.count() == 0
+    notebook.note("kept")
+    with pytest.raises(TypeError, match="contains a SortedDict"):
+        concoord.edit(notebook, {"title": "x"})
+    assert notebook.count() == 1
+
+
 def test_new_key_takes_the_type_of_the_other_values(db: LocalObjects) -> None:
     box = box_with(db, "{'tea': decimal.Decimal(2)}")
     expected = repr({"gin": decimal.Decimal("3.5"), "rum": decimal.Decimal(4)})
     assert repr(typed_texts.convert("{'gin': 3.5, 'rum': 4}", dict(box.data))) == expected
-    with pytest.raises(TypeError, match="change_types"):
-        concoord.edit(box, {"data": {"code": "007"}})
+    for text in "007", "+4912345":
+        with pytest.raises(TypeError, match="change_types"):
+            concoord.edit(box, {"data": {"code": text}})
     concoord.edit(box, {"data": {"gin": 3.5, "rum": 4}})
     assert box.ask("repr(self.data)") == expected
 

@@ -70,6 +70,11 @@ class Model:
             self._at[key] = Model(self._named[key])
         return self._at[key]
 
+    def is_new_among_numbers(self, key: object) -> bool:
+        """Return whether a mapping lacks the key, and has only numbers or booleans of one type."""
+        types = self.values.examples.keys()
+        return key not in self._named and len(types) == 1 and types <= {*_NUMBERS, bool}
+
     @functools.cached_property
     def _positions(self) -> dict[object, Model]:
         rows = map(parts.items_of, self._containers((tuple,)))
@@ -172,6 +177,9 @@ def _with_exact_items(value: Any, example: Any, model: Model) -> Any:
     if container_of(type(value)) in MAPPINGS:
         for given_key, item in value.items():
             key = _within(given_key, given_key, model.keys)
+            if type(item) is str and model.is_new_among_numbers(key):
+                text = "the other values are numbers, and a new key may mean its text as it is"
+                raise MismatchError(text).within(given_key)
             items += key, _within(given_key, item, model.at(key))
     else:
         items = [_within(at, it, model.item(at, len(value))) for at, it in enumerate(value)]

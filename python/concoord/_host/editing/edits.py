@@ -256,8 +256,9 @@ def _check_independent(instance: Any, wanted: list[_Change]) -> None:
 def _check_nothing_is_dropped(instance: Any, removed: Any, title: str) -> None:
     """Refuse to drop a stored `SortedDict` or a lock that is inside of a removed value."""
     for part in sharing.reachable(removed, instance, with_caches=True):
-        # A read may have put a `SortedDict` without records into a cache, on only one replica.
-        if not _stays(type(part)) or (type(part) is SortedDict and number_of(part) is None):
+        # A read may have put an empty `SortedDict` into a cache, on only one replica.
+        is_unused = type(part) is SortedDict and number_of(part) is None and not part
+        if is_unused or not _stays(type(part)):
             continue
         if not any(it is part for it in sharing.reachable(instance, with_caches=True)):
             raise TypeError(
