@@ -31,7 +31,7 @@ pub(super) struct Records {
 
 pub(super) enum ToAppender {
     Append(Records),
-    Read(Selection, oneshot::Sender<Page>),
+    Read(Box<Selection>, oneshot::Sender<Page>),
     /// Persist all records, and then send a message.
     Sync(Sender<()>),
     /// Remove the records from this position on, and then send a message.
@@ -108,7 +108,7 @@ impl Appender {
                 }
                 ToAppender::Read(selection, reply) => {
                     self.forget();
-                    drop(scans.send(Scan { selection, segments: self.view(), reply }));
+                    drop(scans.send(Scan { selection: *selection, segments: self.view(), reply }));
                 }
                 ToAppender::Sync(done) => {
                     self.sync();

@@ -205,7 +205,7 @@ impl History {
         let until = *self.until.borrow();
         let (reply, page) = oneshot::channel();
         self.send(ToAppender::Append(Records { from: until, until, bytes: Vec::new() }));
-        self.send(ToAppender::Read(selection, reply));
+        self.send(ToAppender::Read(Box::new(selection), reply));
         page.await.ok()
     }
 

@@ -124,7 +124,7 @@ impl BackupEraser {
             return error;
         }
         let list = shell_word(&self.folder.join(LIST));
-        with_context(&error, format!("an erasure needs the file {list}, so make that writable"))
+        with_context(&error, format!("an erasure can't be noted in {list}"))
     }
 
     fn append(&self, erased: &Erased) -> io::Result<()> {
