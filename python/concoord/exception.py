@@ -579,6 +579,10 @@ class HistoryLostError(ConcoordError, LookupError):
     ...         print("some records are missing here")
     deposit (50,)
 
+    Besides the deletion of the oldest records, a restore or `concoord force-solo` leaves a gap. So
+    does a replica that has caught up by copying data, whose disk is slow, damaged or nearly full,
+    or that has run no methods because its packages differed, as in a rolling update.
+
     Effect: None. The loop will not get the missing records.
 
     Remedy: Continue the same loop to read the records after the gap. To keep more records, give the

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// The exit codes. Each one stands for a case that scripts may handle differently. They are
-/// documented in `docs/reference/conventions.md` and must not change. 0 means success.
+/// documented in [`EXIT_CODES`] and must not change. 0 means success.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Exit {
@@ -54,16 +54,17 @@ Exit codes:
   5  no replica answers
   6  no reply in time: the call or change may have taken effect or not
   7  the method raised an exception
-  8  the call or change was refused and has no effect
+  8  the call or change was refused and has no effect, or the cluster lacks the class
   9  the replicas answer but can't serve calls now
  10  the data folder can't be used
  11  lock, semaphore, elect: not acquired within the timeout
  12  lock, semaphore, elect: lost while the command ran
  13  status: replicas have diverged
  14  check: the class has problems
- 15  objects exists, objects edit, jobs: there is no such object, queue or job
+ 15  objects exists, edit and restore, jobs: there is no such object, queue or job
 126  lock, semaphore, elect: the command can't be run
-127  lock, semaphore, elect: there is no such command";
+127  lock, semaphore, elect: there is no such command
+130  ended at once, by a second Ctrl-C";
 
 /// An error of a command: the exit code for scripts, and the message for people.
 #[derive(Debug)]

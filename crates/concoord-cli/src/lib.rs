@@ -14,6 +14,7 @@ mod command_groups;
 mod commands;
 mod examples;
 mod exit;
+mod general_help;
 mod member_statuses;
 mod options;
 mod output;
@@ -44,7 +45,7 @@ use commands::{console, dev, gateway};
 use commands::{route53, route53_keys};
 use concoord_auth::contains_secret;
 use concoord_server::observe::escape;
-use exit::{EXIT_CODES, Failure};
+use exit::Failure;
 use options::parse;
 use output::note;
 
@@ -70,7 +71,7 @@ const OPTIONAL_COMMANDS: [(&str, &str); 8] = [
                   Start:   concoord replica -o concoord.object.counter.Counter -a 127.0.0.1 -p 14000\n\
                   Use:     concoord call increment\n\
                   Look:    concoord status",
-    after_long_help = EXIT_CODES,
+    after_long_help = general_help::text(),
     disable_help_subcommand = true
 )]
 struct Program {
@@ -98,6 +99,14 @@ enum Command {
     /// cluster together, once all of them run.
     Replica(Box<replica::Options>),
     /// Show the health of a folder, or the members of a cluster and their state
+    ///
+    /// `APPLIED` is the last entry of the log that a replica has run. `DIGEST` is a hash of all results
+    /// up to that entry. It is shown only if you have the cluster key, and only while the replica runs
+    /// no Python method. The recovery epoch is above 0 after a restore or `force-solo`.
+    ///
+    /// The command also tests whether replicas have diverged, which means that their results or objects
+    /// differ. The test leaves out replicas that lag or don't answer. A removed replica stays in the
+    /// list for a day.
     Status(status::Options),
     /// List, add, remove or promote members of a cluster
     ///
@@ -138,6 +147,9 @@ enum Command {
     ///
     /// The command prints a link. The console has the rights of the user who runs the command, and
     /// serves only this host. Other programs may use the folder meanwhile.
+    ///
+    /// Tables of objects leave out the attributes whose names suggest a password or a token. The last
+    /// change of an object is the newest successful call among its latest records in the history.
     #[cfg(feature = "gateway")]
     Console(console::Options),
     /// Call a method of the object
@@ -200,11 +212,22 @@ enum Command {
     #[command(subcommand)]
     Archive(archive::Command),
     /// Write the objects of a cluster or a backup as JSON Lines
+    ///
+    /// All objects are from one moment. None of your code runs, so the command needs neither Python nor
+    /// your packages, and also reads a backup that none of your keys has signed. A running cluster needs
+    /// the cluster key, and room for a temporary backup beside the output file or in `TMPDIR`.
+    ///
+    /// An output file appears only when the export is complete. A pipe may receive an incomplete export,
+    /// so check the exit code.
     Export(export::Options),
     /// Run an SQL query on a copy of the objects, or list the tables
     ///
     /// Each class is a table, and each attribute a column. The query runs on this host, and needs
-    /// DuckDB: pip install 'concoord-rs[sql]'. A running cluster needs the cluster key.
+    /// DuckDB: pip install 'concoord-rs[sql]'. A running cluster needs the cluster key. None of your
+    /// code runs, so a closed folder may be read-only, and your modules may be missing.
+    ///
+    /// The tables and their rules are the same as for `Session.sql` in Python. Without a query, the
+    /// command lists the tables with their columns and types, which needs no DuckDB.
     Sql(sql::Options),
     /// Move in from etcd
     #[command(subcommand)]
@@ -218,7 +241,8 @@ enum Command {
     /// Print the log records that replicas send with --logger
     ///
     /// Each line has the time, the sender and a JSON record, and is cut at 64 KiB. Replicas never
-    /// wait for the logger: the key `dropped` counts the records that they have skipped.
+    /// wait for the logger: the key `dropped` counts the records that they have skipped. A record has
+    /// the fields `replica`, `timestamp`, `level`, `target` and `message`, and may have further ones.
     Logger(logger::Options),
     /// Clear a damaged data folder, so that the replica fetches its state from the other members
     ///

@@ -6,7 +6,7 @@
 
 import { valueClasses } from "./classes.js";
 
-/** @typedef {any} Json A value in the forms of `docs/reference/conventions.md`. */
+/** @typedef {any} Json A value in the forms of `docs/reference/export.md`. */
 /** @typedef {{ positional: Json[], named: [string, Json][] }} Arguments */
 /**
  * @typedef {object} ValueClass An enum, or a class with fields, as the OpenAPI document lists it.

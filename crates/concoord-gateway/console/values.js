@@ -21,7 +21,7 @@ function instance({ kind, name, fields = {} }) {
   return isMember ? token("constant", `${name}.${fields.name}`) : [name, "(", separated(named(Object.entries(fields))), ")"];
 }
 
-/** The values that JSON lacks. `docs/reference/conventions.md` lists them. */
+/** The values that JSON lacks. `docs/reference/export.md` lists them. */
 const FORMS = {
   $tuple: (items) => ["(", all(items), items.length === 1 && ",", ")"],
   $set: (items) => (items.length ? ["{", all(items), "}"] : "set()"),

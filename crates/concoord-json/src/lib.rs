@@ -2,7 +2,7 @@
 //!
 //! Values that JSON lacks become an object with one key that starts with `$`, such as
 //! `{"$tuple": [1, 2]}`, `{"$bytes": "00ff"}` or `{"$int": "18446744073709551616"}`. The table in
-//! `docs/reference/conventions.md` lists all of them. Converting to JSON and back gives the same value.
+//! `docs/reference/export.md` lists all of them. Converting to JSON and back gives the same value.
 //!
 //! A value that Python would refuse is an error. Any other keeps its spelling, since a cluster may
 //! have stored it so, and the client expects it back so. The replicas decide which are equal.

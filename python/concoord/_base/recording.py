@@ -28,6 +28,9 @@ def recorded(target: F) -> F:
     annotates a parameter with one records no values. The mark also covers subclasses, and the
     methods that override a marked one.
 
+    The mark affects only new records. To delete the earlier ones, close the folder or stop the
+    replica, and delete `history-*` in its data folder.
+
     Args:
         target: A method, or a class to mark all its methods.
     """
@@ -45,7 +48,8 @@ def unrecorded(target: F) -> F:
     ...         self.secret = secret
 
     The mark wins over `concoord.recorded`. It also covers the calls that the method makes through
-    `concoord.get`, and the methods that override it.
+    `concoord.get`, and the methods that override it. But a recorded method shows its own
+    arguments, even if it passes them to an unrecorded one.
 
     Args:
         target: A method, or a class to mark all its methods.

@@ -53,15 +53,32 @@ def edit(
     >>> order.cents
     1100
 
-    An edit has the effect of the same assignments in a method, but no setter or validator runs. It
-    makes all its changes or none, and can be part of a transaction. Indexes and references are
+    An edit has the effect of the same assignments in a method, but no setter, validator or
+    `__post_init__` runs. It emits no events, and wakes no waiting calls. It makes all its changes
+    or none, and can be part of a transaction, but not of a method. Indexes and references are
     checked. The program needs a folder, the cluster key, or a token with the right `--edit`.
+
+    **Paths.** A path such as `"seats.0.row"` consists of attributes, indexes, and keys of a dict or
+    a `SortedDict`. A key with a dot needs quotes, as in `"users.'ann@example.org'"`. The path must
+    exist, also as a private attribute or a default in the class body. It can't pass through a set,
+    a property, a member of an enum, a result of `concoord.get`, or an instance with its own
+    `__reduce__`. An edit has at most 256 paths.
+
+    **Shared values.** If the object refers to a changed value several times, all these references
+    see the change. Other objects and the values of your code stay as they are. A tuple or a frozen
+    instance is replaced by a changed copy. Each `cached_property` along the path is emptied.
+
+    The history shows the edited paths, with `*` for each key and index. It has the keys and the old
+    and new values only if the whole class is `concoord.recorded`, exempts no method, and has no
+    secret type in its annotations.
+
+    An edit can replace a value that can't be pickled. A transaction can do that only if all its
+    calls are edits.
 
     Args:
         proxy: The proxy of the object. For a proxy of `concoord.aio`, await the result.
-        changes: The new value for each path. A path such as `"seats.0.row"` consists of attributes,
-            indexes, and keys of a dict or a `SortedDict`. The path must exist, and may name private
-            attributes. Each value is converted to the type of the present value, if that is exact.
+        changes: The new value for each path. Each value is converted to the type of the present
+            value, if that is exact: `10.5` becomes a `Decimal`, and `"paid"` a member of an enum.
             `None` can replace any value, and any value can replace `None`.
         delete: The paths of items to delete from a list, a dict or a `SortedDict`.
         expect: The value that each of these paths must have before the edit.
@@ -75,7 +92,8 @@ def edit(
         DuplicateError: Another object has the new key in a unique index.
         BrokenReferenceError: The object would refer to an object that does not exist.
         TypeError: A value has no exact conversion, or its class would not store it. Or the edit
-            would drop a `SortedDict`, or the class belongs to ConCoord, as `Lock` and `Jobs` do.
+            would drop a `SortedDict` or a lock, or would change a value that a timer or an iterator
+            shares. Or the class belongs to ConCoord, as `Lock` and `Jobs` do.
     """
     arguments: dict[str, Any] = {}
     if changes is not None:

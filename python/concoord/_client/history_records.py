@@ -71,7 +71,10 @@ class HistoryRecord:
     >>> record.kind, record.class_name, record.name, record.kwargs
     ('call', 'shop.Account', 'alice', {'amount': 50})
 
-    A record has arguments and a result only if its method or class has `concoord.recorded`.
+    A record has arguments and a result only if its method or class has `concoord.recorded`. The
+    records of ConCoord's classes and of Rust classes have no values, except the results of locks,
+    semaphores and elections. A run of `__concoord_lost__` has a record only if it raises, returns a
+    value, or changes another object.
     """
 
     position: str
@@ -81,7 +84,12 @@ class HistoryRecord:
     caller: HistoryCaller | None
     """The `HistoryCaller`, or `None` if the record has no client."""
     kind: str
-    """`"call"`, `"inner_call"`, `"timer"`, `"wait_end"`, `"session_end"`, or another kind."""
+    """What has happened. `"call"` is the call of a client, and `"inner_call"` is a call through
+    `concoord.get`. The calls after a `"transaction"` have run together. `"timer"` and `"hook"` are
+    calls that the replicas have made by themselves. `"wait_end"` and `"timeout"` end a call that
+    waited. At `"lease_end"` and `"session_end"`, the object has released what a client held. An
+    `"omission"` counts what a call has done beyond 10,000 inner calls and removals. The other kinds
+    are `"creation"`, `"removal"` and `"upgrade"`."""
     class_name: str
     """The dotted name of the object's class."""
     name: str
@@ -101,7 +109,7 @@ class HistoryRecord:
     undone: bool
     """Whether an enclosing transaction or atomic method has failed, and has undone the change."""
     cut: bool
-    """Whether long values are shortened. `"…"` stands for what is missing."""
+    """Whether values are shortened, to about 512 bytes each. `"…"` stands for what is missing."""
     unrecorded: bool
     """Whether values are left out. Only `concoord.recorded` adds them."""
 

@@ -34,6 +34,7 @@ def fields(proxy: Any, /) -> Any:
     {'customer': 'ada', 'cents': 1200}
 
     One call reads all attributes, so the values are from one moment. No method or property runs.
+    To read many objects, or only some attributes, pass `fields` to `Session.find`.
 
     Args:
         proxy: The proxy of the object. In an atomic or read-only method, pass a result of

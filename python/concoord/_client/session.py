@@ -521,6 +521,10 @@ class Session:
         The program needs the right `admin` on the objects. The newest record comes first, except
         with `after` or `follow`.
 
+        The history has each call that is not read-only, once. A call that a token does not allow is
+        in the audit log instead. A method that is still running holds back the records of all later
+        calls. The loop waits two seconds for such a method, and then returns the earlier records.
+
         Args:
             cls: A class, a proxy class, or the name of a class with or without its module. By
                 default, the records are about all objects on which the program has the right
@@ -559,17 +563,46 @@ class Session:
         >>> db.sql('SELECT sum(cents) FROM "Order" WHERE customer = ?', ["bob"]).fetchall()
         [(1400,)]
 
-        Each class is a table, and each attribute is a column. The query runs on this host, in
-        DuckDB, which `pip install 'concoord-rs[sql]'` installs. The program needs a folder or the
-        cluster key. A query fails if it uses a column whose values have no common type, such as
-        texts and numbers. The error shows a query that finds the odd objects.
+        The query runs on this host, in DuckDB, which `pip install 'concoord-rs[sql]'` installs. The
+        program needs a folder or the cluster key. Each query makes a new copy of the classes that
+        it names, which has the effects of all calls that have returned. So put questions that must
+        agree into one query.
+
+        **Tables.** Each class is a table, and each stored or declared attribute is a column, up to
+        1,000. The column `object_name` is always a text, so join it with a number as in
+        `ON c.object_name = o.customer::TEXT`. A constant in the body of a class, such as
+        `status = "open"`, is the value for the objects that have not assigned it. A property has no
+        column, nor has a name in capitals that no code assigns.
+
+        The items of a `SortedDict` have a table of their own, such as `Customer_notes` for the
+        attribute `notes`, with the columns `object_name`, `key` and `value`. So have the items of
+        built-in containers, such as `Map_items`. The command `concoord sql` lists all tables.
+
+        **Types.** The type of a column follows from its values in all rows. Read a field of an
+        instance or a key of a dict as `data.total`. The time zone is UTC. `avg` and `/` give
+        floats, even for decimals, and `df` turns decimals and sums of integers into floats.
+
+        **Mixed columns.** A query fails if it uses a column whose values have no common type, such
+        as texts and numbers. The error shows a query that finds the odd objects. For a mixed column
+        `owner`, `SELECT *` shows the values as JSON, in the column `owner_json`.
+
+        **Costs.** A query uses no index. Its copy takes space in `TMPDIR` until the program drops
+        the result. DuckDB sorts, groups and joins in memory, which `CONCOORD_SQL_MEMORY` limits,
+        and loads no extensions. For a larger sort or an extension, write a Parquet file with
+        `concoord sql -o`, and open that file in your own DuckDB.
 
         Args:
-            query: The query.
-            params: A list with a value for each `?` in the query, or a dict for each `$name`.
+            query: The query. It must be your own, since SQL can read the files of this host.
+            params: A list with a value for each `?` in the query, or a dict for each `$name`. Use
+                it for all values that come from users.
 
         Returns:
-            A relation of DuckDB, with methods such as `fetchall` and `df`.
+            A relation of DuckDB, with methods such as `fetchall` and `df`. The query may run only
+            when you fetch its rows. A mistake in the query raises `duckdb.Error`.
+
+        Raises:
+            RefusedError: The text is not exactly one query. SQL can't change objects.
+            AccessDeniedError: The session has a token, and not the cluster key.
         """
         from concoord._client.sql.queries import query_in_thread
 

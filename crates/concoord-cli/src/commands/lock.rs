@@ -67,6 +67,14 @@ pub(crate) struct Common {
 ///
 /// The lock counts as lost once the cluster has not answered for the session timeout. Waiting
 /// commands get it in the order in which they asked.
+///
+/// These signals are passed on to the command: SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2,
+/// SIGALRM, SIGTSTP and SIGCONT. If this process is killed, its helper `concoord supervise` ends the
+/// command, and the cluster releases the lock after the session timeout. The command survives only if
+/// both processes are killed together.
+///
+/// The exit code is normally the command's own, even if ConCoord uses the same number for an error. If
+/// a signal has ended the command, the code is 128 plus the number of the signal.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = CODES)]
 pub(crate) struct Lock {

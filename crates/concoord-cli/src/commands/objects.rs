@@ -54,19 +54,43 @@ enum Action {
     /// A built-in object in its initial state, such as a free lock, is not stored or listed.
     List(Selection),
     /// Find objects by name or through an index, and show their attributes
+    ///
+    /// Write a string without quotes, `null` for `None`, ISO 8601 for dates and times, `90s` for a
+    /// duration, hexadecimal digits for bytes, and the name of a member of an enum. `42` finds the
+    /// number and the string, and `{"$int": "42"}` only the number.
+    ///
+    /// The command keeps its whole output in memory, so pass --limit for a very large class.
     Find(find::Options),
     /// Print the events of an object as they come, each in one line
     Events(events::Options),
     /// Test whether an object exists: the exit code is 0 if it does, and 15 if not
     Exists(Object),
     /// Show an object with its holders, waiters and timers, or its state
+    ///
+    /// The command lists the first 100 of each. It shortens large values of the state, and prints the
+    /// options that show the rest. It runs no property, `__repr__` or `__getstate__`, so it can't look
+    /// inside a value whose class is written in C. If the object does not exist, the exit code is 7.
     Show(Show),
     /// Show which client changed an object, when, and with which outcome
+    ///
+    /// The newest call comes last. `…` stands for arguments that are not recorded, `↳` marks a call that
+    /// another method has made, and `(undone)` marks a call whose transaction has failed. The column
+    /// `TOKEN` has `-` for a caller with the cluster key.
+    ///
+    /// The command reads the leader's history, or the history of another replica if that is more
+    /// complete. It reports gaps on standard error, and says since when the history is complete.
     History(history::Options),
     /// Replace or delete values of an object, all or none, and show the old and the new ones
     ///
     /// Indexes and references are checked, but no setter or validator runs. This needs the cluster
-    /// key, a folder, or the right edit.
+    /// key, a folder, or the right edit. The rules are the same as for `concoord.edit` in Python.
+    ///
+    /// In PATH=TEXT, write the value as `concoord objects show --state` or the console shows it, such as
+    /// `1.10`, `None`, `Plan.PRO`, `2030-06-01T12:00:00+02:00` or `['gift','tea']`. Nothing is evaluated.
+    /// If the present value is a `str`, the text is taken as it is, unless it is in quotes as the state
+    /// shows it, such as `'paid'`. So pass arbitrary texts as PATH:=JSON.
+    ///
+    /// The exit code is 15 if the object does not exist, and 7 if a check fails.
     Edit(edit::Options),
     /// Remove an object: waiting calls raise an exception, and the next call creates a new object
     ///

@@ -165,7 +165,9 @@ pub(crate) struct Options {
     cache: Option<CacheLimit>,
     /// The space for the history of calls; 0 turns it off [default: 256MiB; in memory, 16MiB]
     ///
-    /// The minimum is 256KiB. Turning the history off deletes it.
+    /// The minimum is 256KiB. Turning the history off deletes it. A short call takes about 100 bytes.
+    /// The history also needs memory: a few percent of its size, and up to 96 MiB for records that wait
+    /// for the disk or for a slow method.
     #[arg(long, value_parser = history_limit, value_name = "SIZE")]
     history: Option<u64>,
     /// Delete records of the history at this age [default: only for space]

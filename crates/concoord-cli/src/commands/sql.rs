@@ -1,4 +1,6 @@
-//! `concoord sql`: runs a query on a copy of the objects. `docs/reference/sql.md` has the rules.
+//! `concoord sql`: runs a query on a copy of the objects.
+//!
+//! The docstring of `Session.sql` has the rules, and `docs/reference/export.md` has the types.
 //!
 //! 1. [`origin`] gets the records of the classes that the query [names](names), all from one moment.
 //! 2. [`tables`] reads these records with the reader of `concoord export`. It finds the
@@ -46,15 +48,28 @@ pub(crate) struct Options {
     /// The query, such as 'SELECT count(*) FROM Invoice' [default: list the tables]
     query: Option<String>,
     /// Print CSV
+    ///
+    /// The text is in UTF-8, and has a header. All values but numbers are in quotes. NULL is an empty
+    /// field, or `""` in a single column.
     #[arg(long, requires = "query", conflicts_with = "json")]
     csv: bool,
     /// In CSV, put no ' before a text that a spreadsheet would run as a formula
+    ///
+    /// Without this option, a text gets that mark if it begins with `=`, `+`, `-` or `@`, also after
+    /// blanks, or with a tab or a line break. Import the file with the comma as its separator, since
+    /// another separator could split a text into a formula.
     #[arg(long, requires = "query")]
     exact_texts: bool,
     /// Print JSON
+    ///
+    /// The result is an array with an object for each row. Values have the same forms as in an export,
+    /// so a decimal is a text.
     #[arg(long)]
     json: bool,
     /// Write the result to a file, whose name ends with .parquet, .csv or .json
+    ///
+    /// Only you can read the file. A failed query leaves an existing file as it was. In Parquet, a
+    /// duration is its microseconds, and a time with an offset is a text.
     #[arg(short, long, value_name = "FILE", requires = "query")]
     output: Option<PathBuf>,
     #[command(flatten)]

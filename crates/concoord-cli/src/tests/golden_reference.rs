@@ -6,6 +6,8 @@ use std::{env, fs};
 use clap::{Arg, Command, CommandFactory};
 
 use crate::Program;
+use crate::exit::EXIT_CODES;
+use crate::general_help::TOPICS;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/cli.md");
 const UPDATE: &str = "UPDATE_GOLDENFILES=1 cargo test --workspace --lib golden";
@@ -13,9 +15,9 @@ const UPDATE: &str = "UPDATE_GOLDENFILES=1 cargo test --workspace --lib golden";
 const INTRODUCTION: &str = "\
 # The command line
 
-This page has the text of `concoord COMMAND --help` for each command. The options of a command also
-apply to its subcommands. [Conventions](conventions.md) describes addresses, durations, environment
-variables, exit codes and output.";
+This page has the text of `concoord --help`, which applies to all commands, and then the text of
+`concoord COMMAND --help` for each command. The options of a command also apply to its subcommands.
+[Export and JSON formats](export.md#json-output-of-commands) describes the output of `--json`.";
 
 /// An option that at least this many commands share is described once, at the top of the page.
 const COMMON_USES_MIN: usize = 6;
@@ -52,9 +54,11 @@ fn page() -> String {
     let mut blocks = vec![
         INTRODUCTION.to_owned(),
         format!("<!-- Generated. Edit the help texts, and run: {UPDATE} -->"),
-        "## Common options".to_owned(),
-        common.join("\n"),
     ];
+    blocks.extend(TOPICS.map(|(heading, text)| format!("## {heading}\n\n{text}")));
+    let (heading, codes) = EXIT_CODES.split_once(":\n").unwrap();
+    blocks.push(format!("## {heading}\n\n```text\n{codes}\n```"));
+    blocks.push(format!("## Common options\n\n{}", common.join("\n")));
     for (command, arguments) in &commands {
         blocks.extend(section(command, arguments, &mut anchors));
     }

@@ -332,9 +332,9 @@ fn driver_locks_its_state_only_in_cells() {
 
 #[test]
 fn exit_codes_are_documented() {
-    let page = text("docs/reference/conventions.md");
+    let page = text("docs/reference/cli.md");
     for code in (0..=15).chain([126, 127, 130]) {
-        assert!(page.contains(&format!("\n| {code} | ")), "{code}");
+        assert!(page.contains(&format!("\n{code:3}  ")), "{code}");
     }
 }
 

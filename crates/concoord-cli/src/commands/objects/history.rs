@@ -41,6 +41,9 @@ pub(crate) struct Options {
     #[arg(long, value_parser = time_ms, value_name = "TIME")]
     until: Option<u64>,
     /// Show the records around this time; of a lock, from one acquisition to the next
+    ///
+    /// With this option, --limit is the number of records on each side of the time, 10 by default. The
+    /// acquisitions of a lock must be among the nearest 10,000 records.
     #[arg(
         long,
         value_parser = time_ms,
