@@ -9,12 +9,10 @@ import subprocess
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import pytest
 from support.cluster import Cluster
 from support.dev import CONCOORD
 from support.folders import OPEN
 from support.needs import require
-from support.pages import blocks
 from support.waiting import until
 
 import concoord
@@ -23,7 +21,6 @@ from concoord import proxy
 if TYPE_CHECKING:
     from support.folders import Project
 
-PAGE = "docs/reference/sql.md"
 ITEMS = "sql", "SELECT items FROM Cart", "--json", "-b", "./data"
 
 LIBRARY = """
@@ -99,14 +96,44 @@ db.get(library.Book, 2).add(100)
 db.get(library.Book, 2).move()
 """
 
+BILLING = """
+from dataclasses import dataclass
+from decimal import Decimal
 
-@pytest.mark.pages
-def test_examples_of_the_page_print_what_it_shows(project: Project) -> None:
-    billing, program = blocks(PAGE, "python")
-    project.write("billing.py", billing)
-    assert project.output(program) == program.rpartition("# ")[2].strip()
-    line, _, table = blocks(PAGE, "console")[1].partition("\n")
-    assert project.follow_advice(f"`{line.removeprefix('$ ')}`", "sql").stdout == table
+@dataclass
+class Bill:
+    customer: str
+    total: Decimal
+
+class Invoice:
+    def issue(self, day, data):
+        self.day = day
+        self.data = data
+"""
+
+INVOICING = """
+from datetime import date
+from decimal import Decimal
+import concoord
+from billing import Bill, Invoice
+
+db = concoord.open("./data", Invoice)
+db.get(Invoice, 1).issue(date(2027, 1, 5), Bill("ada", Decimal("12.10")))
+db.get(Invoice, 2).issue(date(2027, 1, 9), Bill("ada", Decimal("4.95")))
+query = "SELECT month(day), sum(data.total) FROM Invoice WHERE data.customer = ? GROUP BY 1"
+print(db.sql(query, params=["ada"]).fetchall())
+"""
+
+
+def test_decimals_in_a_dataclass_are_summed_and_printed_exactly(project: Project) -> None:
+    project.write("billing.py", BILLING)
+    assert project.output(INVOICING) == "[(1, Decimal('17.05'))]"
+    query = "SELECT object_name, day, data.total FROM Invoice"
+    assert project.command("sql", query, "-b", "./data").stdout.splitlines() == [
+        "object_name  day         total",
+        "1            2027-01-05  12.10",
+        "2            2027-01-09   4.95",
+    ]
 
 
 def test_folder_is_read_while_it_is_open_and_without_its_code(project: Project) -> None:
