@@ -249,6 +249,33 @@ enum Command {
     /// The content moves to DIR/damaged-N, and nothing is deleted. Then start the replica with -b.
     Rebuild(rebuild::Options),
     /// Compare, write or delete the records of a domain in Amazon Route 53
+    ///
+    /// These commands, and replicas with -r, take the first of these sources of credentials that is
+    /// configured. New keys need no restart.
+    ///
+    /// 1. The variables AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN.
+    ///
+    /// 2. The keys that `concoord route53id` and `concoord route53key` have stored, unless AWS_PROFILE
+    ///    is set.
+    ///
+    /// 3. The profile in `~/.aws`, if it has a role, keys, or SSO.
+    ///
+    /// 4. The variables AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN.
+    ///
+    /// 5. The profile's `credential_process`.
+    ///
+    /// 6. The credentials agent of the container.
+    ///
+    /// 7. The metadata service of EC2.
+    ///
+    /// AWS_REGION, AWS_DEFAULT_REGION or the profile selects the partition of AWS, such as China, and the
+    /// region of STS, the service that issues the credentials of roles. AWS_USE_FIPS_ENDPOINT,
+    /// AWS_USE_DUALSTACK_ENDPOINT or the profile selects that endpoint of Route 53, but not of STS.
+    /// AWS_ENDPOINT_URL_ROUTE_53, AWS_ENDPOINT_URL_STS and AWS_ENDPOINT_URL name other endpoints.
+    ///
+    /// HTTPS_PROXY and HTTP_PROXY name an HTTP proxy. NO_PROXY lists what is reached without the proxy,
+    /// with commas and without ports, as in `.example.com,10.0.0.0/8`. SSL_CERT_FILE replaces the host's
+    /// certificate authorities, and AWS_CA_BUNDLE or the profile's `ca_bundle` adds further ones.
     #[command(subcommand)]
     #[cfg(feature = "route53")]
     Route53(route53::Command),

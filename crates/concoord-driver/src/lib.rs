@@ -29,7 +29,7 @@
 //!
 //! # Terms
 //!
-//! The glossary has the general terms. These further terms are used throughout this crate:
+//! `ARCHITECTURE.md` has the general terms. These further terms are used throughout this crate:
 //!
 //! - The *waits* of an object are its parked calls, its timers, and the locks in it that sessions
 //!   own. They are stored in the object's record.

@@ -220,7 +220,8 @@ def wake(command: Command, value: Any = NOT_GIVEN, /) -> bool:
 
     Args:
         command: The `_concoord_command` of the waiting call. ConCoord passes that last parameter to
-            a method that declares it.
+            a method that declares it. For a type checker, give the parameter a default, as in
+            `_concoord_command=None`.
         value: What the waiting call returns. If the value is an exception, the call raises it. By
             default, the call returns the value of its `BlockingReturn`.
 
