@@ -9,7 +9,7 @@
 //! The name server here and the publisher for Amazon Route 53 receive it and derive the records
 //! with [`Zone::new`]. The replica never waits for them.
 //!
-//! `docs/internals/nameserver.md` lists the answers and limits.
+//! `docs/design/dns.md` lists the answers and limits.
 
 mod answer;
 mod delegation;

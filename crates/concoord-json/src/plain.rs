@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 use super::DIGITS_MAX;
 use super::output::{AsJson, uuid};
 
-/// A value that is displayed as plain JSON. `docs/reference/http.md` lists the forms.
+/// A value that is displayed as plain JSON. `docs/guide/http.md` lists the forms.
 #[derive(Debug)]
 pub struct AsPlainJson<'a>(pub &'a Value);
 

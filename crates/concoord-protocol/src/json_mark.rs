@@ -1,7 +1,7 @@
 //! Marks the arguments of a call as JSON, so that the worker converts them to the annotated types.
 //!
 //! The mark is the last keyword argument. It needs cluster version 2: in version 1 it is an argument
-//! like any other. `docs/decisions/0027-json-types.md` gives the reasons.
+//! like any other. `docs/design/protocol.md` gives the reasons.
 
 use bytes::Bytes;
 

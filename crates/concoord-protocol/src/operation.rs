@@ -76,7 +76,7 @@ pub enum Operation {
     RetryTimers,
     /// Deletes them instead.
     DeleteTimers,
-    /// Searches an index of the class of the call. `docs/internals/wire.md` has the arguments.
+    /// Searches an index of the class of the call. `docs/design/protocol.md` has the arguments.
     Find,
     /// Removes the object, and also its events and its part of the history.
     Erase,
@@ -89,7 +89,7 @@ pub enum Operation {
     ResetClock,
     /// Returns whether the object was removed, and its children are still being removed. It needs version 5.
     HasCascade,
-    /// Replaces the values at paths in a hosted object. `docs/internals/wire.md` has the arguments.
+    /// Replaces the values at paths in a hosted object. `docs/design/protocol.md` has the arguments.
     /// It needs version 5.
     Edit,
     /// Uploads one part of a state that replaces all objects and ends all sessions. The module

@@ -4,7 +4,7 @@
 //! that equal values have equal bytes. It differs from the deterministic profile of the RFC in one
 //! point: maps keep the insertion order of their keys, since programs rely on the order of a Python
 //! `dict`. Sets have no order; their elements are sorted by their encoding.
-//! `docs/internals/values.md` lists the tags.
+//! `docs/design/protocol.md` lists the tags.
 //!
 //! The decoder accepts untrusted bytes. It never panics, never nests deeper than
 //! [`VALUE_DEPTH_MAX`], and never allocates more than a small multiple of the size of its input.

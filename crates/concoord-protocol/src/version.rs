@@ -14,7 +14,7 @@
 //! - A replica whose range is below the cluster version can't join. If it is a member, it stops
 //!   before it applies an entry or a snapshot of that version.
 //!
-//! `docs/internals/formats.md` has the rules for adding a version.
+//! `docs/design/formats.md` has the rules for adding a version.
 
 use std::fmt;
 

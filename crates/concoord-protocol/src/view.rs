@@ -173,7 +173,7 @@ pub struct View {
     /// The cluster.
     pub cluster: ClusterId,
     /// Increases when a member continues alone, and when a cluster starts from a backup.
-    /// `docs/internals/members.md` explains it.
+    /// `docs/design/members.md` explains it.
     pub recovery_epoch: u64,
     /// The start of this recovery epoch.
     pub fork: ForkPoint,

@@ -4,7 +4,7 @@
 //! ClusterState ─▶ DesiredRecords ─▶ read · compare · one batch ─▶ Route 53
 //! ```
 //!
-//! `docs/internals/route53.md` describes the records and the updates.
+//! `docs/design/dns.md` describes the records and the updates.
 
 mod api;
 mod aws;

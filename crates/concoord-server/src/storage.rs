@@ -15,7 +15,7 @@
 //!
 //! Checkpoints go to the store, which has a thread of its own.
 //!
-//! `docs/internals/disk.md` describes the files and the reasons for their format.
+//! `docs/design/storage.md` describes the files and the reasons for their format.
 
 mod backup_eraser;
 mod backup_file;

@@ -1,7 +1,7 @@
 """All differences between cluster versions that hosted objects can notice.
 
 A log holds calls, not results, and replicas of two releases must compute the same ones. So whatever
-a release changes for hosted objects is a field here: see `docs/internals/formats.md`.
+a release changes for hosted objects is a field here: see `docs/design/formats.md`.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@
 //!
 //! Each run is the first process of its own pid namespace, with its own mounts and network. When it
 //! ends, for whatever reason, the kernel ends all its processes and removes its mounts and
-//! interfaces. `docs/internals/testing.md` describes a run, and lists the checkers.
+//! interfaces. `docs/design/testing.md` describes a run, and lists the checkers.
 
 #![expect(
     clippy::indexing_slicing,

@@ -1,7 +1,7 @@
 //! The data that a durable replica persists, so that it survives a crash of the process.
 //!
 //! The core decides what must be persisted, and in which order ([`Persist`]). The server writes it
-//! to disk, and returns it after a restart ([`Recovered`]). `docs/internals/disk.md` describes the
+//! to disk, and returns it after a restart ([`Recovered`]). `docs/design/storage.md` describes the
 //! files.
 
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 //!
 //! A block has all records of a range of positions. Its *index* comes first, and stays in memory: a
 //! header with the positions and times, and a Bloom filter of the objects, classes and tokens. So a
-//! query reads only blocks that may have something for it. `docs/internals/disk.md` shows the bytes.
+//! query reads only blocks that may have something for it. `docs/design/backups.md` shows the bytes.
 
 use concoord_protocol::history::{Position, Record, append_part};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};

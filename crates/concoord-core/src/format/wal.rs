@@ -47,7 +47,7 @@
 //! [`Scan`] reads all segments in order. It returns the records and the end of the log, or
 //! [`ScanError::Damaged`].
 //!
-//! This module accesses no files. `docs/internals/disk.md` describes how the server does.
+//! This module accesses no files. `docs/design/storage.md` describes how the server does.
 
 mod layout;
 mod scan;

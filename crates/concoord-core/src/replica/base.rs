@@ -3,7 +3,7 @@
 //!
 //! Only the [`Replica`](crate::replica::Replica) has the [`Base`]. It lends a component [`Facts`] to
 //! read, [`Actions`] to add to, and the few parts that the component must change (`borrows`).
-//! `docs/decisions/0015-base.md` gives the reasons.
+//! `docs/design/replication.md` gives the reasons.
 
 mod actions;
 mod agreed_time;

@@ -17,7 +17,7 @@
 //! epoch, so it deletes its state and joins again. An operator may force a replica to continue
 //! alone without these conditions; then committed entries may be lost.
 //!
-//! `docs/internals/members.md` explains why this is sound, and when it is not.
+//! `docs/design/members.md` explains why this is sound, and when it is not.
 //!
 //! # Examples
 //!

@@ -1,4 +1,4 @@
-"""Checks the arguments of an edit, which `docs/internals/wire.md` lists."""
+"""Checks the arguments of an edit, which `docs/design/protocol.md` lists."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@
 //! 3. A replica that founds a cluster takes a new default folder. The exception is the command of the
 //!    original tutorial, which keeps its counters in memory.
 //!
-//! `docs/internals/disk.md` has the reasons.
+//! `docs/design/storage.md` has the reasons.
 
 use std::path::{Path, PathBuf};
 

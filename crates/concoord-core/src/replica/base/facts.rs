@@ -77,7 +77,7 @@ impl<'a> Facts<'a> {
         if self.serves_folder() { versions.max } else { versions.min }
     }
 
-    /// Whether the cluster version is too old for calls: see `docs/decisions/0061-versions.md`.
+    /// Whether the cluster version is too old for calls: see `docs/design/formats.md`.
     pub(crate) fn awaits_version_raise(&self) -> bool {
         self.view().version < self.lowest_live_version()
     }

@@ -12,7 +12,7 @@
 //!   replica at that address. Any message from the member deletes this evidence.
 //! - **The operator's fence command** has succeeded, and the member has been silent since it began.
 //!
-//! `docs/internals/members.md` explains why this is sound, and when it is not.
+//! `docs/design/members.md` explains why this is sound, and when it is not.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

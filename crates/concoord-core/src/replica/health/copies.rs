@@ -61,7 +61,7 @@
 //! - The log grows by more than a follower may keep in memory before its repair ends: only in this case
 //!   does the follower stop accepting entries.
 //!
-//! `docs/internals/divergence.md` has the limits.
+//! `docs/design/determinism.md` has the limits.
 
 mod differences;
 mod follower;
