@@ -1,4 +1,4 @@
-"""Checks that concern all pages. The files `test_*_pages.py` run the examples of each part."""
+"""Checks that concern all pages. The files `test_*_guides.py` run the examples of each part."""
 
 import ast
 import textwrap
