@@ -16,8 +16,9 @@ pub(crate) const TOPICS: [(&str, &str); 6] = [
 const ADDRESSES: &str = "\
 The option `-b` and `concoord.open` take the path of a folder, such as `./data`, or a list of the
 replicas of a cluster, such as `10.0.0.1:14000, db2, [fd00::3]:14001`. The default port is 14000.
-A list may have options after its last address, as in `db1?key=web.token&dns=10.0.0.53`. If a file
-path in an option contains `&`, write `&&`.
+A list may have options after its last address, as in `db1?key=web.token&dns=10.0.0.53`. The option
+`key=` names the file with a token or the cluster key, and `reads=followers` lets the followers run
+the read-only methods. If a file path in an option contains `&`, write `&&`.
 
 A domain name without a port stands for the SRV records at `_concoord._tcp.DOMAIN`. If there are
 none, or if the name has a port, it stands for its A and AAAA records. A client resolves the names
@@ -66,7 +67,8 @@ const ENVIRONMENT: &str = "\
 - `XDG_CONFIG_HOME`, `XDG_STATE_HOME`: The folders to use in place of `~/.config` and
   `~/.local/state`.
 - `TMPDIR`: The folder for temporary copies of data, which SQL queries and exports need. A backup
-  that is read from a pipe is copied there, too.
+  that is read from a pipe is copied there, too. Reading a point of an archive takes room for two
+  copies of its data, and restoring the point into a running cluster takes room for three.
 
 ConCoord ignores blanks around the values of its own variables. It does not remove quotes, so write
 none in a file for `docker --env-file`.

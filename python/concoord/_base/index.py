@@ -73,7 +73,8 @@ class Index:
     members of enums, `date`, `datetime`, `time`, `timedelta`, `UUID`, and tuples of these. Values
     sort as in Python, and members of a plain enum sort by name. A value whose kind differs from the
     kinds of all stored keys raises `TypeError`, even in a search. An example is a time without a
-    zone among times with a zone.
+    zone among times with a zone. If keys of several kinds are stored nevertheless, they sort in the
+    order of the list above, and times without a zone come before times with a zone.
 
     A `datetime` with a zone counts as its moment in UTC. If the zone gets new rules for daylight
     saving time, a stored key stays the same moment, so a search for its local time misses the key

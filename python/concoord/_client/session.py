@@ -577,6 +577,7 @@ class Session:
         The items of a `SortedDict` have a table of their own, such as `Customer_notes` for the
         attribute `notes`, with the columns `object_name`, `key` and `value`. So have the items of
         built-in containers, such as `Map_items`. The command `concoord sql` lists all tables.
+        `SHOW TABLES` lists none, because it names no class.
 
         **Types.** The type of a column follows from its values in all rows. Read a field of an
         instance or a key of a dict as `data.total`. The time zone is UTC. `avg` and `/` give
@@ -625,6 +626,9 @@ class Session:
         call raises an exception, all calls are undone, and the end of the block raises that
         exception. If your own code in the block raises, no call is sent. Even after a timeout,
         either all calls have run or none has.
+
+        Using a placeholder as a result raises `TransactionError`. Only a test with `is None` raises
+        nothing, and is always false.
 
         The calls of other threads and tasks don't join. So begin the block in the function that
         makes the calls, and not, for example, in a dependency of FastAPI. `concoord.create`,

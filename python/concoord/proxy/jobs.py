@@ -206,8 +206,9 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
 
     For OpenTelemetry, install ConCoord with the extra `otel`, set a tracer provider, and import
     OpenTelemetry before you create any proxy. Each run of a task and each step is then a span in
-    the trace of the program that called `Task.start`. Calls of proxies are client spans, except in
-    a batch or a transaction, and except for locks in threads.
+    the trace of the program that called `Task.start`. A job from `concoord.start_job` does not
+    continue the caller's trace. Calls of proxies are client spans, except in a batch or a
+    transaction, and except for locks in threads.
     `OTEL_PYTHON_DISABLED_INSTRUMENTATIONS=concoord` turns the spans off, and
     `OTEL_SEMCONV_STABILITY_OPT_IN=rpc` or `rpc/dup` selects the stable attributes.
     """
