@@ -152,6 +152,6 @@ def test_replica_under_sudo_refuses_to_pass_over_the_folder_of_its_caller() -> N
         host.stop_all("KILL")
         for words in (command, command.removesuffix(" -p 14000")):
             refusal = host.run("ann", f"sudo {words}", code=2)
-            assert ".local/state/concoord/14000 (concoord.object.map.Map) fits" in refusal
+            assert ".local/state/concoord/14000 (concoord.object.map.Map) has the data" in refusal
         host.serve(f"sudo {command.replace('map.Map', 'lock.Lock')}")
         assert host.run("root", "find /home/ann/.local -user root") == ""
