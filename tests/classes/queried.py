@@ -4,7 +4,8 @@ import dataclasses
 import datetime
 import enum
 import http  # noqa: F401 - a replica takes only values of modules that it has imported
-from typing import NamedTuple
+import logging
+from typing import ClassVar, NamedTuple
 from zoneinfo import ZoneInfo
 
 import attrs
@@ -93,6 +94,41 @@ class Line:
 
 class GiftLine(Line):
     cents = 8
+
+
+class Article:
+    MAX = 5
+    unit: ClassVar[str] = "piece"
+    log = logging.getLogger(__name__)
+
+    def __init__(self, name, cents):
+        self.name = name
+        self.cents = cents
+
+
+class Jacket:
+    color = "red"
+
+    def __init__(self):
+        self.pages = 1
+
+    def __setstate__(self, state):
+        vars(self).update(state)
+
+
+class Stock:
+    """Has instances whose classes have values of their own."""
+
+    LIMIT = 3
+
+    def fill(self, count):
+        self.articles = {f"key {it}": Article("tea", it) for it in range(count)}
+        self.jacket = Jacket()
+        self.odd = [Article("tea", 1), 2]
+
+    def assign(self, value):
+        self.LIMIT = value
+        self.articles["key 0"].MAX = value
 
 
 class Ranked:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import duckdb
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, given, seed, settings
 from hypothesis import strategies as st
 from queried import Color, Rank, Size, Uneven
 
@@ -76,6 +76,23 @@ def columns(draw) -> list[Any]:
 
 
 TABLES = st.fixed_dictionaries({path: columns() for path in PATHS})
+COMBINATIONS = [
+    "SELECT sum(coalesce(a * rank, b * rank)) FROM Uneven",
+    "SELECT sum(CASE WHEN a IS NULL THEN b * rank ELSE a * rank END) FROM Uneven",
+    "SELECT sum(coalesce(a * rank, b * b)) FROM Uneven",
+    (
+        "SELECT sum(it) FROM (SELECT sum(a * rank) AS it FROM Uneven "
+        "UNION ALL SELECT sum(b * rank) FROM Uneven WHERE a IS NULL)"
+    ),
+]
+
+
+@st.composite
+def offers(draw) -> list[tuple[Any, Any, int]]:
+    """Return rows with a decimal or `None`, a decimal of another scale, and a count."""
+    scales = draw(st.permutations([0, 1, 2, 4, 9, 12]))
+    offer, price = (st.decimals(-1000, 1000, places=it) for it in scales[:2])
+    return [(draw(offer) if at % 2 else None, draw(price), draw(INTS)) for at in range(ROWS)]
 
 
 @pytest.fixture(scope="module")
@@ -171,34 +188,65 @@ def check_table(db: concoord.Session, table: dict[str, list[Any]]) -> None:
     for path in PATHS:
         values = {name: it for name in local if (it := read(local[name], path)) is not None}
         try:
-            copy = db.sql(f"SELECT {path} FROM Uneven")
-            copy.fetchall()
+            column, copy = copy_column(db, path)
         except duckdb.Error as error:
             if must_work([*values.values()]) or "This query finds the odd" not in str(error):
                 raise
         else:
             # A copy for each query would take long, so these queries use the views of this one.
             ask = functools.partial(ask_copy, copy)
-            check_column(ask, path, values)
-            check_sum(ask, path, [*values.values()])
+            check_column(ask, column, values)
+            check_sum(ask, column, [*values.values()])
+
+
+def copy_column(db: concoord.Session, path: str) -> tuple[str, duckdb.DuckDBPyRelation]:
+    """Select a column. Beside a mixed field, use the name that the error offers."""
+    try:
+        copy = db.sql(f"SELECT {path} FROM Uneven")
+        copy.fetchall()
+    except duckdb.Error as error:
+        name, _, field = path.partition(".")
+        if not field or f"work under {name}_json" not in str(error):
+            raise
+        copy = db.sql(f"SELECT {name}_json FROM Uneven")
+        if "JSON" in str(dict(copy.types[0].children).get(field, "JSON")):
+            raise
+        return f"{name}_json.{field}", copy
+    return path, copy
+
+
+def check_combination(db: concoord.Session, rows: list[tuple[Any, Any, int]], query: str) -> None:
+    for number, (a, b, count) in enumerate(rows):
+        db.get(Uneven, str(number)).fill({"a": a, "b": b, "rank": count}, is_gift=False)
+    is_square = "b * b" in query
+    expected = sum(
+        Fraction(b) * Fraction(b if is_square else count) if a is None else Fraction(a) * count
+        for a, b, count in rows
+    )
+    try:
+        ((found,),) = db.sql(query).fetchall()
+    except duckdb.Error as error:
+        scales = [-it.as_tuple().exponent for a, b, _ in rows for it in (a, b) if it is not None]
+        if "::DECIMAL(38" not in str(error) or (max(scales) <= 9 and not is_square):
+            raise
+    else:
+        assert Fraction(found) == expected
 
 
 def ask_copy(copy: duckdb.DuckDBPyRelation, query: str) -> list[Any]:
     return copy.query("unused", query).fetchall()
 
 
-@pytest.mark.parametrize("examples", [8, pytest.param(150, marks=pytest.mark.long)])
-def test_sql_gives_what_python_computes_or_raises(db, examples: int) -> None:
-    @settings(
-        max_examples=examples,
-        derandomize=True,
-        database=None,
-        deadline=None,
-        suppress_health_check=list(HealthCheck),
-    )
-    @given(TABLES)
-    def check(table: dict[str, list[Any]]) -> None:
+# Each seed is a test of its own, since pytest limits the time of one test.
+@pytest.mark.long_after(1)
+@pytest.mark.parametrize("number", range(50))
+def test_sql_gives_what_python_computes_or_raises(db, number: int) -> None:
+    @seed(number)
+    @settings(max_examples=8, database=None, deadline=None, suppress_health_check=list(HealthCheck))
+    @given(TABLES, offers(), st.sampled_from(COMBINATIONS))
+    def check(table: dict[str, list[Any]], rows: list[tuple[Any, Any, int]], query: str) -> None:
         check_table(db, table)
+        check_combination(db, rows, query)
 
     check()
 

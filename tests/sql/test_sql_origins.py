@@ -68,7 +68,7 @@ class Book(Item):
 
     def move(self):
         self.shelf = "attic"
-        self.vendor = "ann"
+        self.vendor = None
 
 class Loan:
     def __init__(self, days, day):
@@ -168,7 +168,9 @@ def test_closed_folder_has_the_defaults_and_columns_of_its_classes(project: Proj
     words = [*CONCOORD, "sql", "SELECT vendor FROM Book", "-b", "./data"]
     failed = subprocess.run(words, cwd=project.folder, capture_output=True, text=True, check=False)
     assert 'default that the class computes in object "1"' in failed.stderr
-    assert ask("SELECT DISTINCT sums FROM Book") == [({"items": [1, 2]},)]
+    # `__setstate__` replaces the default of `total`, so that field is mixed.
+    ((sums,),) = ask("SELECT DISTINCT sums_json FROM Book")
+    assert (sums.keys(), sums["items"]) == ({"items", "total_json"}, [1, 2])
     assert "secret" not in str(ask("FROM Book"))
 
     # Another branch has no `Book`, and gives other values to the other classes.

@@ -24,7 +24,7 @@ from zoneinfo import ZoneInfo
 import duckdb
 import numpy as np
 import pytest
-from queried import Box, Color, Crate, Pair, Parcel, Sealed, Shelf, Size, Stamped
+from queried import Box, Color, Crate, Pair, Parcel, Sealed, Shelf, Size, Stamped, Stock
 from support.dev import CONCOORD
 
 import concoord
@@ -44,15 +44,16 @@ ZONES = [ZoneInfo(it) for it in ("Europe/Berlin", "America/New_York", "Australia
 
 @pytest.fixture(scope="module")
 def address() -> Iterator[str]:
-    with Cluster(1, Shelf) as cluster:
+    with Cluster(1, [Shelf, Stock]) as cluster:
         yield cluster.address
 
 
 @pytest.fixture
 def db(address: str) -> Iterator[concoord.Session]:
     with concoord.Session(address) as session:
-        for name in list(session.objects(Shelf)):
-            concoord.remove(session.get(Shelf, name))
+        for cls in Shelf, Stock:
+            for name in list(session.objects(cls)):
+                concoord.remove(session.get(cls, name))
         yield session
 
 
@@ -227,7 +228,7 @@ TYPES = [
     ("BIGINT", True, 2**63 - 1, Size.LARGE, http.HTTPStatus.OK, np.int8(1)),
     ("HUGEINT", 1, 2**63),
     ("DOUBLE", 2**53, 0.1, math.inf),
-    ("DECIMAL(19,1)", 2**53 + 1, 0.1),
+    ("DECIMAL(20,2)", 2**53 + 1, 0.1),
     ("DECIMAL(19,2)", 3.5, 1, Decimal("8.00")),
     ("VARCHAR", "a", Color.RED, PurePosixPath("/a")),
     ("BLOB", b"\\x00\xff"),
@@ -369,11 +370,18 @@ def test_mixed_column_fails_only_the_queries_that_use_it(db) -> None:
 def test_mixed_field_leaves_the_other_fields_usable(db) -> None:
     amounts = [1.5, 2, math.nan]
     store(db, [{"data": {"cents": it, "it's": it, "item": "tea"}} for it in amounts])
-    assert db.sql("SELECT DISTINCT s.data.item FROM Shelf s").fetchall() == [("tea",)]
+    assert db.sql("SELECT DISTINCT s.data_json.item FROM Shelf s").fetchall() == [("tea",)]
+    for query in (
+        "SELECT data.item FROM Shelf",
+        "FROM Shelf WHERE data.item = 'tea'",
+        "FROM Shelf WHERE data_json.item = 'tea' ORDER BY 2",
+    ):
+        with pytest.raises(duckdb.Error, match=r"work under data_json, as in data_json\.item"):
+            db.sql(query).fetchall()
     query = "SELECT data_json.cents_json FROM Shelf"
     assert db.sql(query).fetchall() == [("1.5",), ("2",), ('"NaN"',)]
     with pytest.raises(duckdb.BinderException):
-        db.sql("FROM Shelf").aggregate("max(data->>'cents')")
+        db.sql("FROM Shelf WHERE data_json.item = 'tea'").aggregate("max(data->>'cents')")
     for use in "data.cents", "data->>'cents'", "data":
         with pytest.raises(duckdb.Error, match=r'data\.cents .* NaN in object "0002"') as raised:
             db.sql(f"SELECT max({use}) FROM Shelf").fetchall()
@@ -392,6 +400,59 @@ def test_decimals_with_different_scales_are_not_rounded_together(db) -> None:
     store(db, [{"price": Decimal("12.49"), "offer": it} for it in (Decimal(10), None)])
     found = db.sql("SELECT sum(coalesce(offer, price)), max(price * price) FROM Shelf").fetchall()
     assert found == [(Decimal("22.49"), Decimal("12.49") ** 2)]
+
+
+def test_products_of_decimals_are_not_rounded_together(db) -> None:
+    store(db, [{"price": Decimal("12.49"), "offer": it, "qty": 1} for it in (Decimal(10), None)])
+    for total in (
+        "sum(coalesce(offer * qty, price * qty))",
+        "sum(CASE WHEN offer IS NULL THEN price * qty ELSE offer * qty END)",
+    ):
+        assert db.sql(f"SELECT {total} FROM Shelf").fetchall() == [(Decimal("22.49"),)]
+        assert db.sql("FROM Shelf").aggregate(total).fetchall() == [(Decimal("22.49"),)]
+
+
+def test_query_that_would_round_decimals_fails_and_names_the_cast(db) -> None:
+    store(db, [{"price": Decimal("12.49"), "offer": None, "qty": 1}, {"offer": Decimal(10)}])
+    rate = Decimal("1.19")
+    for query, params in (
+        ("SELECT coalesce(offer * qty, price * 1.19) FROM Shelf", None),
+        ("SELECT 'é', coalesce(offer * qty, price * ?) FROM Shelf WHERE qty = ?", [rate, 1]),
+        ("SELECT coalesce(offer * qty, price * $rate) FROM Shelf", {"rate": rate}),
+        ("SELECT sum(offer) FROM Shelf UNION SELECT sum(price * price) FROM Shelf", None),
+    ):
+        with pytest.raises(duckdb.Error, match=r"would round.*\n.*::DECIMAL\(38, 4\)"):
+            db.sql(query, params)
+    exact = "coalesce((offer * qty)::DECIMAL(38, 4), price * 1.19)"
+    found = db.sql(f"SELECT max({exact}), max(price::DECIMAL(38, 1)) FROM Shelf").fetchall()
+    assert found == [(Decimal("12.49") * rate, Decimal("12.5"))]
+
+
+@pytest.mark.parametrize("count", [101, 300])
+def test_values_of_a_class_leave_its_instances_uniform(db, count: int) -> None:
+    db.get(Stock, "a").fill(count)
+    relation = db.sql("SELECT articles, odd_json FROM Stock")
+    assert str(relation.types[0]) == 'MAP(VARCHAR, STRUCT("name" VARCHAR, cents BIGINT))'
+    ((articles, odd),) = relation.fetchall()
+    assert articles["key 100"] == {"name": "tea", "cents": 100}
+    assert json.loads(odd)[0].keys() == {"$class", "name", "cents"}
+
+
+@pytest.mark.parametrize(("assigned", "value"), [("a", None), ("b", None), ("b", 7)])
+def test_value_of_a_class_is_mixed_once_it_is_assigned(db, assigned: str, value: object) -> None:
+    for name in "ab":
+        db.get(Stock, name).fill(1)
+    db.get(Stock, assigned).assign(value)
+    assert db.sql("SELECT max(jacket_json.pages) FROM Stock").fetchall() == [(1,)]
+    for use in '"LIMIT"', "articles['key 0'].MAX":
+        with pytest.raises(duckdb.Error, match="default that the class computes"):
+            db.sql(f"SELECT {use} FROM Stock").fetchall()
+
+
+def test_default_of_a_class_that_loads_itself_is_mixed(db) -> None:
+    db.get(Stock, "a").fill(1)
+    with pytest.raises(duckdb.Error, match=r"jacket\.color exactly: default that the class"):
+        db.sql("SELECT jacket->>'color' FROM Stock").fetchall()
 
 
 def test_equal_sets_are_one_group(db) -> None:

@@ -7,7 +7,7 @@ mod tree;
 pub use concoord_pickle::{Id, Pickle};
 
 pub use self::class_forms::ClassForms;
-pub use self::declarations::{COMPUTED_DEFAULT, Declared};
+pub use self::declarations::{CLASS_VALUE, COMPUTED_DEFAULT, Declared};
 pub use self::tree::Tree;
 
 #[cfg(test)]

@@ -14,6 +14,9 @@ use crate::complete::fields;
 /// The class of the value that stands for a default which only the code can compute.
 pub const COMPUTED_DEFAULT: &str = "concoord.ComputedDefault";
 
+/// The class of the value that stands for another value of a class, such as a constant or a logger.
+pub const CLASS_VALUE: &str = "concoord.ClassValue";
+
 /// The declarations of one class.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -24,8 +27,10 @@ pub struct Declared {
     pub mappings: Vec<String>,
     /// Whether the class inherits from a type such as `int`, and is pickled like that type.
     pub(super) is_scalar: bool,
-    /// The attributes that have a value in the class, each with the pickle of a constant in Base64.
+    /// The attributes that have a default, each with the pickle of a constant in Base64.
     defaults: Vec<(String, Option<String>)>,
+    /// The names of the other values in the class.
+    class_values: Vec<String>,
 }
 
 impl Declared {
@@ -40,6 +45,7 @@ impl Declared {
         let defaults = self.defaults.iter();
         defaults
             .map(|(name, it)| (name.clone(), it.as_ref().and_then(value).unwrap_or_else(computed)))
+            .chain(self.class_values.iter().map(|it| (it.clone(), fields(CLASS_VALUE, Vec::new()))))
             .collect()
     }
 }

@@ -23,8 +23,6 @@ class Mixture(NamedTuple):
     """The name under which queries get these values."""
     odd_column: str
     """The column of the file that marks the rows which cause the mixture."""
-    good_fields: list[str]
-    """For a struct, the fields that queries can use."""
     message: str
 
 

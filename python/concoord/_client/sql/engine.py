@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import duckdb
 
-from concoord._client.sql import advice, statements, views
+from concoord._client.sql import advice, decimals, statements, views
 from concoord._client.sql.references import References
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ def copy_for(
         # This copies no rows, and only finds the names of the classes.
         quoting = statements.quoting_advice(reserved, copy_tables("").class_tables())
         raise duckdb.ParserException(f"{error}{quoting}") from None
-    return copy_tables(query).tables()
+    return decimals.with_one_scale(copy_tables(query).tables())
 
 
 @contextlib.contextmanager
@@ -99,10 +99,16 @@ def _bind(
     `month` need a type, so a column becomes a `TIMESTAMP` if that resolves such a call.
     """
 
-    def attempt(as_times: set[tuple[str, str]]) -> duckdb.DuckDBPyRelation | duckdb.Error:
+    def create_views(as_times: set[tuple[str, str]], *, reads_file: bool) -> None:
         for table in tables:
             columns = [column for name, column in as_times if name == table.name]
-            views.create(connection, table, references, columns)
+            views.create(connection, table, references, columns, reads_file=reads_file)
+
+    def attempt(as_times: set[tuple[str, str]]) -> duckdb.DuckDBPyRelation | duckdb.Error:
+        if decimals.scales_in(tables):
+            create_views(as_times, reads_file=False)
+            decimals.refuse_rounding(connection, query, params)
+        create_views(as_times, reads_file=True)
         try:
             return connection.sql(query, params=params)
         except duckdb.BinderException as error:

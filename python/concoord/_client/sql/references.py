@@ -21,32 +21,32 @@ _STAR_PARTS = (
 
 
 class References:
-    """The dotted names in a query, such as `book.data.cents`."""
+    """The names in a query. Each part of `book.data.cents` is one."""
 
     def __init__(self, connection: DuckDBPyConnection, query: str) -> None:
         """Parse a query."""
         ((text,),) = connection.execute("SELECT json_serialize_sql(?)", [query]).fetchall()
         tree = json.loads(text)
-        nodes = [it for it in _parts(tree) if isinstance(it, dict)]
+        nodes = list(nodes_in(tree))
         stars = [it for it in nodes if it.get("class") == "STAR"]
         paths = [it["column_names"] for it in nodes if it.get("class") == "COLUMN_REF"]
         in_stars = _parts([star.get(part) for star in stars for part in _STAR_PARTS])
         paths += [[it] for it in in_stars if isinstance(it, str)]
-        self._paths = [[name.lower() for name in path] for path in paths]
+        self._names = {name.lower() for path in paths for name in path}
         self.has_plain_star = bool(stars) and not any(it["columns"] for it in stars)
         """Whether the query has a `*`, and no `COLUMNS`, which computes with what it selects.
 
         DuckDB gives no tree for a statement such as `PIVOT`, so that has neither stars nor names.
         """
 
-    def fields_of(self, column: str) -> set[str | None]:
-        """Return the fields that the query reads of a column, and `None` if it uses the whole."""
-        return {
-            following
-            for path in self._paths
-            for name, following in zip(path, [*path[1:], None], strict=True)
-            if name == column.lower()
-        }
+    def has(self, column: str) -> bool:
+        """Return whether the query may name this column."""
+        return column.lower() in self._names
+
+
+def nodes_in(tree: Any) -> Iterator[dict[str, Any]]:
+    """Yield the objects in a tree of JSON, at any depth."""
+    return (it for it in _parts(tree) if isinstance(it, dict))
 
 
 def _parts(node: Any) -> Iterator[Any]:

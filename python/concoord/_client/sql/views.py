@@ -2,8 +2,8 @@
 
 In the view, a mixed column `owner` is an expression that raises an error. DuckDB evaluates it only
 if the result depends on it, also in a relation that was derived later. The values are in
-`owner_json`. A struct with a mixed field is such a column too, unless the query reads only its
-other fields.
+`owner_json`. A struct with a mixed field is such a column too, and its other fields work
+under `data_json`.
 """
 
 from __future__ import annotations
@@ -29,21 +29,28 @@ def create(
     table: Table,
     references: References | None,
     as_times: Collection[str],
+    *,
+    reads_file: bool,
 ) -> None:
     """Create or replace the view of a table.
 
     `references` is `None` if no table has a mixture. The columns `as_times` have only NULL, and get
-    the type of a time.
+    the type of a time. A view that reads no file has only the types.
     """
     types = {name: "TIMESTAMP" if name in as_times else it for name, it in table.columns.items()}
-    rows = connection.read_json(
-        table.path,
-        format="newline_delimited",
-        records="true",
-        columns=types | {it.odd_column: "VARCHAR" for it in table.mixtures},
-        maximum_object_size=table.line_bytes_max + _BUFFER_BYTES_MIN,
-        hive_partitioning=False,
-    )
+    types |= {it.odd_column: "VARCHAR" for it in table.mixtures}
+    if reads_file:
+        rows = connection.read_json(
+            table.path,
+            format="newline_delimited",
+            records="true",
+            columns=types,
+            maximum_object_size=table.line_bytes_max + _BUFFER_BYTES_MIN,
+            hive_partitioning=False,
+        )
+    else:
+        nulls = (f"NULL::{it} AS {quoted(name)}" for name, it in types.items())
+        rows = connection.sql(f"SELECT {', '.join(nulls)}")
     if references and table.mixtures:
         rows = rows.project(", ".join(_guarded_columns(table, references)))
     rows.create_view(table.name)
@@ -75,19 +82,17 @@ def _guarded_columns(table: Table, references: References) -> list[str]:
     # These come last, so that `ORDER BY 2` can't reach JSON in place of a mixed column.
     further = []
     for it in table.mixtures:
-        fields = references.fields_of(it.name)
-        if not fields or not fields <= {name.lower() for name in it.good_fields}:
-            columns[it.column] = f"{_error(it)}::VARCHAR AS {quoted(it.name)}"
-        if _is_only_in_star(it, references) or references.fields_of(it.json_column):
+        columns[it.column] = f"{_error(it)}::VARCHAR AS {quoted(it.name)}"
+        if _is_only_in_star(it, references) or references.has(it.json_column):
             further.append(f"{quoted(it.column)} AS {quoted(it.json_column)}")
-        if references.fields_of(it.odd_column):
+        if references.has(it.odd_column):
             further.append(quoted(it.odd_column))
     return [*columns.values(), *further]
 
 
 def _is_only_in_star(mixture: Mixture, references: References) -> bool:
     # After `* EXCLUDE (owner)`, the values must not appear under another name.
-    return references.has_plain_star and not references.fields_of(mixture.name)
+    return references.has_plain_star and not references.has(mixture.name)
 
 
 def _error(mixture: Mixture) -> str:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from types import ModuleType
 
 _PICKLE_BYTES_MAX = 4096
-"""SQL repeats a default in each row, so a larger one counts as computed."""
+"""SQL repeats a default in each row, so a larger one counts as unknown."""
 
 _PICKLE_PROTOCOL = 5
 
@@ -49,10 +49,14 @@ class Declared(TypedDict, total=False):
     is_scalar: bool
     """Whether the class inherits from a type such as `int`, and is pickled like that type."""
     defaults: list[tuple[str, str | None]]
-    """The attributes that have a value in the class, each with the pickle of that value in Base64.
+    """The attributes whose default is data, each with the pickle of that default in Base64.
 
-    Any value but a constant default has `None` instead. SQL leaves such an attribute out, and
-    refuses it if only some instances have assigned it.
+    A default that SQL can't know has `None` instead, and SQL refuses its attribute.
+    """
+    class_values: list[str]
+    """The names of the other values in the class, such as constants in capitals and loggers.
+
+    SQL leaves such a name out, and refuses it if only some instances have assigned it.
     """
 
 
@@ -99,14 +103,18 @@ class Declarations:
         members = {name: it for base in cls.__mro__[::-1] for name, it in vars(base).items()}
         # A class that loads its own state may assign an attribute that is not stored.
         loads_itself = hasattr(cls, "__setstate__") and not is_generated(cls, "__setstate__")
-        known = () if loads_itself or has_own_format(cls) else class_defaults.names_of(cls)
-        defaults = [
-            (name, self._pickled(value) if name in known else None)
-            for name, value in members.items()
-            if not name.endswith("__") and name not in _ADDED_BY_TYPING
-            if not hasattr(type(value), "__get__")
-        ]
-        return {"defaults": defaults} if defaults else {}
+        is_known = not loads_itself and not has_own_format(cls)
+        names = class_defaults.names_of(cls)
+        declared: Declared = {}
+        for name, value in members.items():
+            if name.endswith("__") or name in _ADDED_BY_TYPING or hasattr(type(value), "__get__"):
+                continue
+            pickled = self._pickled(value) if name in names else None
+            if pickled or (name in names and isinstance(value, str | bytes)):
+                declared.setdefault("defaults", []).append((name, pickled if is_known else None))
+            else:
+                declared.setdefault("class_values", []).append(name)
+        return declared
 
     def _pickled(self, value: object) -> str | None:
         with contextlib.suppress(RecursionError, pickle.PicklingError, AttributeError):

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt::Write;
 
 use concoord::Value;
-use concoord_json::pickle::COMPUTED_DEFAULT;
+use concoord_json::pickle::{CLASS_VALUE, COMPUTED_DEFAULT};
 use concoord_json::{root_of, to_complete_json};
 use concoord_protocol::value::{Instance, InstanceKind, common, zones};
 use jiff::civil::DateTime;
@@ -110,7 +110,7 @@ impl<'a> Cell<'a> {
             "datetime.time" => Some(Self::Unfit(UNKNOWN_ZONE)),
             "fractions.Fraction" => Some(Self::Unfit("Fraction")),
             "Fraction" if instance.module == "fractions" => Some(Self::Unfit("Fraction")),
-            COMPUTED_DEFAULT => Some(Self::Unfit(COMPUTED)),
+            COMPUTED_DEFAULT | CLASS_VALUE => Some(Self::Unfit(COMPUTED)),
             name if NUMPY_NUMBERS.contains(&name) => numpy_number(instance),
             _ if instance.module == common::MODULE => None,
             // The export marks each part that is no attribute with `$`.
@@ -124,6 +124,16 @@ impl<'a> Cell<'a> {
 pub(super) fn attributes(instance: &Instance) -> impl Iterator<Item = (&str, &Value)> {
     let all = instance.fields.iter().chain(&instance.uncompared);
     all.map(|(name, value)| (name.as_str(), value)).filter(|(_, value)| !is_mapping(value))
+}
+
+/// Returns the attributes of an instance without the values that belong only to its class.
+pub(super) fn own_attributes(instance: &Instance) -> impl Iterator<Item = (&str, &Value)> {
+    attributes(instance).filter(|(_, value)| !is_class_value(value))
+}
+
+/// Returns whether this stands for a value of a class that is no default, such as a constant.
+pub(super) fn is_class_value(value: &Value) -> bool {
+    matches!(value, Value::Instance(it) if it.name == CLASS_VALUE)
 }
 
 /// Returns the items of a set in an order that does not depend on how the set was built.

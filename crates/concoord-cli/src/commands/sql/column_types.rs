@@ -10,7 +10,7 @@ use concoord::Value;
 use concoord_protocol::value::Instance;
 use indexmap::IndexMap;
 
-use super::cells::{Cell, attributes};
+use super::cells::{COMPUTED, Cell, attributes, is_class_value, own_attributes};
 use super::kinds::Kinds;
 use super::names::NAME_COLUMN;
 use super::numbers::Numbers;
@@ -26,7 +26,11 @@ const TUPLE_ITEMS_MAX: usize = 20;
 
 /// The columns of a table, or the fields of a struct, by their attributes or keys.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Fields(pub(super) IndexMap<String, Field>);
+pub(super) struct Fields(pub(super) IndexMap<String, Field>, ClassValues);
+
+/// The names of the values that only a class has, such as constants, each with the first object that
+/// shows it. Such a name gets a field only when an instance has assigned it, and that field is mixed.
+type ClassValues = IndexMap<String, String>;
 
 #[derive(Clone, Debug)]
 pub(super) struct Field {
@@ -99,9 +103,9 @@ impl Fields {
     pub(super) fn add_row(&mut self, object: &str, values: &[(&str, &Value)]) -> bool {
         for (at, (attribute, value)) in values.iter().enumerate() {
             let mut row = Row { object, has_new_field: false };
-            let place = self.place_of(attribute, at);
-            place.add(value, 0, &mut row);
-            if row.has_new_field {
+            if let Some(place) = self.add(attribute, at, value, 0, &mut row)
+                && row.has_new_field
+            {
                 place.limit_fields(FIELDS_MAX);
             }
             if self.0.len() > FIELDS_MAX {
@@ -111,9 +115,11 @@ impl Fields {
         true
     }
 
-    /// Adds a column without values, unless it exists.
+    /// Adds a column without values, unless it exists or the class has a value with this name.
     pub(super) fn declare(&mut self, attribute: &str) {
-        self.place_of(attribute, 0);
+        if !self.1.contains_key(attribute) {
+            self.place_of(attribute, 0);
+        }
     }
 
     /// Tries the position `expected` first, since most rows have their attributes in the same order.
@@ -126,10 +132,40 @@ impl Fields {
         self.0.values().map(|it| &it.place)
     }
 
+    /// Adds the value of an attribute, and returns its place unless only the class has the value.
+    fn add(
+        &mut self,
+        attribute: &str,
+        expected: usize,
+        value: &Value,
+        depth: usize,
+        row: &mut Row<'_>,
+    ) -> Option<&mut Place> {
+        if is_class_value(value) {
+            self.note_class_value(attribute, row.object);
+            return None;
+        }
+        let place = self.place_of(attribute, expected);
+        place.add(value, depth, row);
+        Some(place)
+    }
+
+    fn note_class_value(&mut self, attribute: &str, object: &str) {
+        if let Some(field) = self.0.get_mut(attribute) {
+            field.place.add_class_value(object);
+        } else if !self.1.contains_key(attribute) {
+            self.1.insert(attribute.into(), object.into());
+        }
+    }
+
     fn place_of(&mut self, attribute: &str, expected: usize) -> &mut Place {
         let at = self.position(attribute, expected).unwrap_or_else(|| {
             let name = if attribute == NAME_COLUMN { "object_name" } else { attribute };
-            let field = Field { name: name.into(), place: Place::default(), json_name: None };
+            let mut place = Place::default();
+            if let Some(object) = self.1.swap_remove(attribute) {
+                place.add_class_value(&object);
+            }
+            let field = Field { name: name.into(), place, json_name: None };
             self.0.insert_full(attribute.into(), field).0
         });
         &mut self.0.get_index_mut(at).expect("the field was found or added").1.place
@@ -186,6 +222,10 @@ impl Place {
         self.add_cell(cell, depth, row);
     }
 
+    fn add_class_value(&mut self, object: &str) {
+        self.add_cell(Cell::Unfit(COMPUTED), 0, &mut Row { object, has_new_field: false });
+    }
+
     fn add_cell(&mut self, cell: Cell<'_>, depth: usize, row: &mut Row<'_>) {
         self.kinds.add(&cell, row.object);
         self.widen(Shape::of(&cell));
@@ -204,7 +244,7 @@ impl Place {
                 it.add(text_entries(entries), depth, row);
             }
             (Type::Map { keys, values }, Cell::Instance(instance)) => {
-                for (name, value) in attributes(instance) {
+                for (name, value) in own_attributes(instance) {
                     keys.add_cell(Cell::Scalar("VARCHAR", name.into()), 0, row);
                     values.add(value, depth + 1, row);
                 }
@@ -296,7 +336,7 @@ impl Struct {
     ) {
         let count = self.fields.0.len();
         for (at, (name, value)) in values.enumerate() {
-            self.fields.place_of(name, at).add(value, depth + 1, row);
+            self.fields.add(name, at, value, depth + 1, row);
         }
         row.has_new_field |= self.fields.0.len() > count;
     }
@@ -319,6 +359,9 @@ impl Struct {
         }
         for (at, (name, field)) in other.fields.0.into_iter().enumerate() {
             self.fields.place_of(&name, at).merge(field.place);
+        }
+        for (name, object) in &other.fields.1 {
+            self.fields.note_class_value(name, object);
         }
     }
 }

@@ -25,8 +25,6 @@ impl Fields {
     /// Makes the names and types final. Returns false if the rows that were written so far may not
     /// fit them, and so must be written again.
     pub(super) fn finish(&mut self) -> bool {
-        // A value of a class such as a logger is no attribute, unless some instance has assigned it.
-        self.0.retain(|_, it| !it.place.kinds.are_computed());
         let mut rows_fit = true;
         let mut names = self.distinct_names();
         for (field, name) in self.0.values_mut().zip(&names) {

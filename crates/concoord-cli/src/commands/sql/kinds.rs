@@ -1,6 +1,6 @@
 //! Counts the kinds of the values at one place of the rows, to explain a mixture.
 
-use super::cells::{COMPUTED, Cell};
+use super::cells::Cell;
 use super::numbers::{DECIMAL, FLOAT, LONG_DECIMAL, LONG_INT};
 
 /// The kinds in the order in which they first occurred.
@@ -47,11 +47,6 @@ impl Kinds {
     /// Returns whether exactly one value was counted.
     pub(super) fn is_first(&self) -> bool {
         matches!(self.0.as_slice(), [Kind { count: 1, .. }])
-    }
-
-    /// Returns whether all values are defaults that only their class can compute.
-    pub(super) fn are_computed(&self) -> bool {
-        matches!(self.0.as_slice(), [Kind { name: COMPUTED, .. }])
     }
 
     /// Returns each kind with the name of an object that has such a value.

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use concoord::Value;
 use serde::Serialize;
 
-use super::cells::{Cell, attributes};
+use super::cells::{Cell, attributes, own_attributes};
 use super::column_types::{Field, Fields, Place, Type, text_entries};
 use super::kinds::kind_of;
 use super::names::{distinct, quoted};
@@ -35,8 +35,6 @@ pub(super) struct Mixture<'a> {
     column: &'a str,
     json_column: &'a str,
     odd_column: &'a str,
-    /// For a struct, the fields that queries can use.
-    good_fields: Vec<&'a str>,
     message: String,
 }
 
@@ -61,17 +59,11 @@ impl MixedColumn {
     /// Describes this column of a table.
     pub(super) fn mixture<'a>(&'a self, table: &str, columns: &'a Fields) -> Option<Mixture<'a>> {
         let column = columns.0.get(&self.attribute)?;
-        let mut good_fields = Vec::new();
-        if let Type::Struct(it) = &column.place.r#type {
-            let good = it.fields.0.values().filter(|it| !it.place.has_mixture());
-            good_fields.extend(good.map(|it| it.name.as_str()));
-        }
         Some(Mixture {
             name: &column.name,
             column: column.written_name(),
             json_column: &self.json_name,
             odd_column: &self.odd_name,
-            good_fields,
             message: self.message(table, column),
         })
     }
@@ -109,12 +101,21 @@ impl MixedColumn {
             "no SQL type holds all {subject} of {} exactly: {}.\n\
              This query finds the odd objects: \
              SELECT object_name, {odd} FROM {} WHERE {odd} IS NOT NULL\n\
-             Correct them, or use {}, which has the values as JSON.",
+             Correct them, or use {}, which has the values as JSON.{}",
             path.join("."),
             Vec::from_iter(examples).join(", "),
             quoted(table),
             json_path.join("."),
+            self.about_good_fields(column).unwrap_or_default(),
         )
+    }
+
+    /// For a struct, tells where queries find the fields that are not mixed.
+    fn about_good_fields(&self, column: &Field) -> Option<String> {
+        let Type::Struct(it) = &column.place.r#type else { return None };
+        let good = &it.fields.0.values().find(|it| !it.place.has_mixture())?.name;
+        let (name, json) = (&column.name, &self.json_name);
+        Some(format!("\nThe other fields of {name} work under {json}, as in {json}.{good}."))
     }
 }
 
@@ -135,7 +136,7 @@ fn find_odd(place: &Place, cell: Cell<'_>, name: &str, found: &mut BTreeSet<Stri
             parts.iter().zip(items).for_each(|(part, item)| visit(part, item));
         }
         (Type::Map { values, .. }, Cell::Instance(it)) => {
-            attributes(it).for_each(|(_, value)| visit(values, value));
+            own_attributes(it).for_each(|(_, value)| visit(values, value));
         }
         (Type::Map { keys, values }, Cell::Dict(entries)) => {
             for (key, value) in entries {

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use concoord::Value;
 use concoord_json::to_complete_json;
 
-use super::cells::{COMPUTED, Cell, attributes, sorted};
+use super::cells::{Cell, attributes, is_class_value, own_attributes, sorted};
 use super::column_types::{Fields, Place, Type, text_entries};
 use super::final_types::CLASS_FIELD;
 use super::numbers::{Number, NumberType};
@@ -21,7 +21,7 @@ impl Fields {
         to.push(b'{');
         for (at, (attribute, value)) in values.enumerate() {
             let field = self.position(attribute, at).and_then(|at| self.0.get_index(at));
-            if field.is_none() && matches!(Cell::of(value), Cell::Unfit(COMPUTED)) {
+            if field.is_none() && is_class_value(value) {
                 continue;
             }
             let (_, field) = field.ok_or_else(changed)?;
@@ -75,7 +75,7 @@ impl Place {
                 it.fields.write(attributes(instance), class.as_slice(), to)
             }
             (Type::Map { values, .. }, Cell::Instance(instance)) => {
-                values.write_entries(attributes(instance), to)
+                values.write_entries(own_attributes(instance), to)
             }
             (Type::Map { keys, values }, Cell::Dict(entries)) => {
                 let entries = entries.iter().map(|(key, value)| (keys.key_text(key), value));
@@ -140,7 +140,24 @@ fn write_text(text: &str, to: &mut Vec<u8>) -> io::Result<()> {
 }
 
 fn write_json(value: &Value, to: &mut Vec<u8>) -> io::Result<()> {
-    to.write_all(to_complete_json(value.clone()).as_bytes())
+    let mut value = value.clone();
+    remove_class_values(&mut value);
+    to.write_all(to_complete_json(value).as_bytes())
+}
+
+fn remove_class_values(value: &mut Value) {
+    if let Value::Instance(it) = value {
+        it.fields.retain(|(_, part)| !is_class_value(part));
+        it.fields.iter_mut().for_each(|(_, part)| remove_class_values(part));
+    } else if let Value::Map(entries) = value {
+        entries.iter_mut().flat_map(|(key, part)| [key, part]).for_each(remove_class_values);
+    } else if let Value::List(items)
+    | Value::Tuple(items)
+    | Value::Set(items)
+    | Value::FrozenSet(items) = value
+    {
+        items.iter_mut().for_each(remove_class_values);
+    }
 }
 
 /// The second pass has found a value that the first one has not seen.
