@@ -2,6 +2,7 @@
 //! commands print these texts.
 
 pub(crate) mod archive_status;
+pub(crate) mod class_list;
 pub(crate) mod differences;
 pub(crate) mod disk_status;
 pub(crate) mod history_status;

@@ -20,6 +20,7 @@ use crate::options::cluster::ClusterOptions;
 use crate::options::parse::seconds;
 use crate::output::{grouped, say_result, table};
 use crate::text::archive_status;
+use crate::text::class_list::classes_in_words;
 use crate::text::differences;
 use crate::text::disk_status;
 use crate::text::history_status;
@@ -27,9 +28,6 @@ use crate::text::host_status::{self, Verdict};
 use crate::text::time::{ago, in_words, utc};
 use crate::text::token_status;
 use crate::text::upgrade_status;
-
-/// Maximum number of classes in the line that describes the cluster.
-const CLASSES_SHOWN_MAX: usize = 6;
 
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = EXIT_CODES)]
@@ -57,7 +55,7 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
                 "--wait is for the hosts of a cluster: omit it for a folder",
             ));
         }
-        return folder::show(options, &path);
+        return folder::show(&path, &options.cluster.bootstrap(), options.timeout, options.json);
     }
     let Some(limit) = options.wait else { return show(options) };
     let may_stop_a_host = waiting::wait(&options.cluster.bootstrap(), options.timeout, limit)?;
@@ -190,21 +188,6 @@ pub(crate) fn recently_removed(view: &View) -> impl Iterator<Item = &Removed> {
 /// Returns when and why a member was removed: `3 min ago: no contact within --dead-timeout`.
 pub(crate) fn when_and_why(removed: &Removed) -> String {
     format!("{}: {}", ago(removed.at_ms), removed.reason)
-}
-
-/// Names the first classes that are not built in, beginning with the default class. A built-in default
-/// class is named only if the cluster has no others, since a cluster from a folder never uses it.
-fn classes_in_words(default: &str, own: &[String]) -> String {
-    let default =
-        if own.is_empty() || own.iter().any(|class| class == default) { default } else { "" };
-    let others = own.iter().map(String::as_str).filter(|class| *class != default);
-    let mut all = std::iter::once(default).chain(others).filter(|class| !class.is_empty());
-    let shown = Vec::from_iter(all.by_ref().take(CLASSES_SHOWN_MAX)).join(", ");
-    match all.count() {
-        0 if shown.is_empty() => "only built-in classes".into(),
-        0 => shown,
-        more => format!("{shown} and {more} more"),
-    }
 }
 
 pub(crate) fn role(member: &Member, role: Role, leader: Option<&Address>) -> &'static str {

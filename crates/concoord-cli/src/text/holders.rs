@@ -93,6 +93,6 @@ mod tests {
         let object =
             Value::Map(vec![("holders".into(), Value::List(vec![Value::Map(party.into())]))]);
         let text = held_by(&object);
-        assert!(text.starts_with(": it is held by a\\u{1b}[2J (pid 7, -) for "), "{text}");
+        assert!(text.starts_with(": it is held by a\\u{1b}[2J (pid 7) for "), "{text}");
     }
 }

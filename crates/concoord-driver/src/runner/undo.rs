@@ -150,7 +150,10 @@ pub(crate) fn prepare(py: Python<'_>, runner: &Runner, object: &Arc<Object>) -> 
 /// Returns what [`add_edit`] needs from before an edit, or `None` if nothing can undo the edit, or
 /// if a before image covers it.
 pub(crate) fn before_edit(runner: &Runner, object: &Object) -> Option<ExtraRecords> {
-    runner.savepoints.needs(&object.key).then(|| object.with_extra_records(|extra| extra.clone()))
+    if !runner.savepoints.needs(&object.key) {
+        return None;
+    }
+    Some(object.with_extra_records(|extra| extra.clone()))
 }
 
 /// Keeps the values that an edit has just `replaced`, so that the edit can be undone.

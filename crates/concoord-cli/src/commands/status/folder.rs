@@ -2,46 +2,53 @@
 
 use std::iter::once;
 use std::path::Path;
+use std::time::Duration;
 
 use concoord::{Status, without_folder_addresses};
 use concoord_protocol::quota::Refusing;
 use concoord_server::observe::escape;
 use serde_json::{Value as Json, json};
 
-use super::{Options, classes_in_words};
 use crate::commands::quota;
 use crate::exit::Failure;
 use crate::member_statuses::{Answered, show_cluster};
 use crate::output::{grouped, say_result};
+use crate::text::class_list::classes_in_words;
 use crate::text::host_status::{self, Verdict};
 use crate::text::{differences, disk_status, history_status, token_status};
 
-/// Prints the status of the open folder at that path.
-pub(super) fn show(options: &Options, path: &Path) -> Result<(), Failure> {
-    show_cluster(&options.cluster.bootstrap(), options.timeout, |_, classes, answers| {
+/// Prints the status of the open folder at that path, which `boot` reaches.
+pub(super) fn show(
+    path: &Path,
+    boot: &str,
+    timeout: Duration,
+    as_json: bool,
+) -> Result<(), Failure> {
+    show_cluster(boot, timeout, |_, classes, answers| {
         if let [(.., Ok(status))] = answers {
-            print(options, path, classes, answers, status);
+            let (json, text) = describe(path, boot, timeout, classes, answers, status);
+            say_result(as_json, &json, &text);
         }
     })
 }
 
-/// `answers` has only the answer of the folder's replica, which is `status`.
-fn print(
-    options: &Options,
+/// Returns the status as JSON and as text. `answers` has only the answer of the folder's replica, which
+/// is `status`.
+fn describe(
     path: &Path,
+    boot: &str,
+    timeout: Duration,
     classes: Option<&[String]>,
     answers: &[Answered<'_>],
     status: &Status,
-) {
-    let boot = options.cluster.bootstrap();
-    let timeout = options.timeout;
+) -> (Json, String) {
     let replica = &status.replica;
-    let quotas = quota::ask(&boot, timeout).ok().flatten();
-    let disks = disk_status::ask(&boot, once(replica), timeout);
-    let differences = differences::ask(&boot, once(replica), timeout);
-    let tokens = token_status::ask(&boot, once(replica), timeout);
-    let histories = history_status::ask(&boot, once((replica, status)), timeout);
-    let verdict = Verdict::new(answers, &host_status::ask(&boot, once(replica), timeout));
+    let quotas = quota::ask(boot, timeout).ok().flatten();
+    let disks = disk_status::ask(boot, once(replica), timeout);
+    let differences = differences::ask(boot, once(replica), timeout);
+    let tokens = token_status::ask(boot, once(replica), timeout);
+    let histories = history_status::ask(boot, once((replica, status)), timeout);
+    let verdict = Verdict::new(answers, &host_status::ask(boot, once(replica), timeout));
 
     let health = if status.ready { "health: serves calls" } else { "DOWN  serves no calls" };
     let mut lines = vec![health.to_owned()];
@@ -73,7 +80,7 @@ fn print(
         "sessions": status.sessions,
         "calls": status.calls,
     });
-    say_result(options.json, &json, &without_folder_addresses(&lines.join("\n")));
+    (json, without_folder_addresses(&lines.join("\n")))
 }
 
 /// Returns the value of an object whose only key is the address of the replica.
