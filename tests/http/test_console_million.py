@@ -93,8 +93,7 @@ def screenshot(page: Page, name: str) -> None:
 async def fill(dev: Dev, account_class: type) -> None:
     accounts = aio.proxy_for(account_class)
     first = accounts(f"{dev.bootstrap}?key={dev.key_file}")
-    # The account without a name exists already.
-    numbers = iter(range(1, OBJECTS))
+    numbers = iter(range(OBJECTS))
 
     async def open_accounts() -> None:
         for number in numbers:
