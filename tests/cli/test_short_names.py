@@ -115,6 +115,17 @@ def test_upgrade_says_that_a_short_name_leaves_its_class(planner):
     assert "the short name Room no longer means inn.Room." in notes
 
 
+def test_open_says_that_a_short_name_changes_its_class(project):
+    program = "import concoord, diary; concoord.open('./data', diary).close()"
+    project.write("diary.py", "class Page: ...")
+    project.output(program)
+    project.write("diary.py", "class Page: ...\nclass Event: ...")
+    assert f"Event no longer means {BUILT_IN}." in project.python("-c", program).stderr
+    project.write("diary.py", "class Page: ...")
+    notes = project.python("-c", program).stderr
+    assert f"without diary.Event, the short name Event means {BUILT_IN}." in notes
+
+
 def test_short_name_of_two_classes_of_the_user_is_no_table(planner):
     query = "SELECT title, (SELECT count(*) FROM inn_Room, planner_Room) FROM Event"
     assert "Party" in planner.ask("sql", query)

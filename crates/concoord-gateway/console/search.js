@@ -14,7 +14,7 @@ import { muted, needs, pageHeading, Panel } from "./widgets.js";
 const TYPING_MS = 150;
 
 export function searchPage({ class: className, prefix = "" }, signal) {
-  const panel = new Panel(null, { denial: className && needs("This search", `--read '${shortName(className)}/*'`) });
+  const panel = new Panel(null);
   const total = muted();
   const input = element("input", {
     id: "search",
@@ -109,12 +109,14 @@ export function searchPage({ class: className, prefix = "" }, signal) {
     const first = panel.node.querySelector("td a") ?? matches.node.querySelector("li a");
     (first ?? panel.node.querySelector(".empty a"))?.focus();
   };
-  const showTotal = () => {
+  const showClass = () => {
     const found = findClass(className);
+    // The gateway lists the full name as `short_name` if the last part alone means another class.
+    panel.denial = className && needs("This search", `--read '${found?.short_name ?? className}/*'`);
     show(total, found && [found.objects !== null && `${count(found.objects, "object")} · `, found.class]);
   };
-  classEvents.addEventListener("change", showTotal, { signal });
-  showTotal();
+  classEvents.addEventListener("change", showClass, { signal });
+  showClass();
   list();
   return [
     element("div.title", {}, pageHeading([], className ? shortName(className) : "Find an object"), total),

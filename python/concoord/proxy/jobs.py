@@ -199,7 +199,8 @@ class Jobs(Proxy, tasks.Registry, QueueCalls[dict[str, Any], dict[str, Any] | No
     For the queue `billing`, the token of a worker needs the right `--call Jobs/billing`.
     `--call Jobs/billing.start` allows only starting jobs, and the methods `outcome` and `wait`
     allow getting their results. `--read Jobs/billing` shows the jobs, with their arguments and
-    results.
+    results. If one of your own classes is named `Jobs`, write the full name in these rights, as in
+    `--call concoord.object.jobs.Jobs/billing`.
 
     Above a quota, the queue starts no new job. A step that writes to the cluster may then use up
     its tries with `QuotaError`, so pause the queue until the cluster has room again.

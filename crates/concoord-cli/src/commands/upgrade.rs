@@ -292,6 +292,9 @@ fn plan_and_carry_out(
     } else {
         plan_from_files(options, &client, &cluster, &python)?
     };
+    for text in plan.changed_short_names(&cluster) {
+        options.report().warning(&text);
+    }
     let returning = earlier_files::carry_over(old, &mut new, options.rollback);
     // The findings come first, because --force does not overcome them.
     let refusal = report_findings(options, &findings, &plan, &python)?;

@@ -81,25 +81,42 @@ impl Plan {
                 plan.add_or_update(name, cluster)?;
             }
         }
-        plan.note_taken_names(cluster);
         Ok(plan)
     }
 
-    /// Says which short names stop meaning their class, since tokens and HTTP clients may use them.
-    fn note_taken_names(&self, cluster: &Cluster) {
-        let new = self.added.iter().chain(self.changes.renamed.values());
-        for class in new.filter(|it| !is_of_concoord(it)) {
-            let short = class.rsplit('.').next().unwrap_or_default();
+    /// Describes each short name that changes its meaning, since tokens and HTTP clients may use it.
+    pub(super) fn changed_short_names(&self, cluster: &Cluster) -> Vec<String> {
+        let ClassChanges { renamed, removed, .. } = &self.changes;
+        let new = || self.added.iter().chain(renamed.values());
+        let mut texts = Vec::new();
+        for class in new().filter(|it| !is_of_concoord(it)) {
+            let short = short_name(class);
             if let Ok(Interface { class: other, .. }) = cluster.names.find(short, Intent::Use)
-                && self.changes.renamed.get(other) != Some(class)
-                && !self.changes.removed.contains(other)
+                && renamed.get(other) != Some(class)
+                && !removed.contains(other)
             {
-                note(format!(
-                    "With {class}, the short name {short} no longer means {other}. Tokens, HTTP \
+                texts.push(format!(
+                    "with {class}, the short name {short} no longer means {other}. Tokens, HTTP \
                      paths and commands for {other} need that full name."
                 ));
             }
         }
+        let mut left = cluster.names.clone();
+        left.own.retain(|it| !removed.contains(&it.class));
+        left.renamed.retain(|old, class| !removed.contains(old) && !removed.contains(class));
+        for class in removed {
+            let short = short_name(class);
+            if let Ok(Interface { class: other, .. }) = left.find(short, Intent::Use)
+                && !cluster.names.find(short, Intent::Use).is_ok_and(|it| it.class == *other)
+                && !new().any(|it| short_name(it) == short && !is_of_concoord(it))
+            {
+                texts.push(format!(
+                    "without {class}, the short name {short} means {other}. Tokens, HTTP paths and \
+                     commands with {short} then reach that class."
+                ));
+            }
+        }
+        texts
     }
 
     pub(super) fn changes_classes(&self) -> bool {
@@ -226,6 +243,10 @@ impl Plan {
             None => Ok(()),
         }
     }
+}
+
+fn short_name(class: &str) -> &str {
+    class.rsplit('.').next().unwrap_or(class)
 }
 
 fn refused(reason: impl std::fmt::Display) -> Failure {
