@@ -88,7 +88,7 @@ def test_attributes_of_all_kinds_are_shown(admin: Api, session) -> None:
         "model": "Model(title='t', when=2027-01-31T10:00:00+01:00, _secret=7)",
         "attributed": "Attributed(size=4)",
         "set": "set(5)",
-        "deque": "deque(6)",
+        "deque": "deque([6])",
         "counts": "defaultdict('a': 1)",
         "times": "[2027-01-31T01:02:03.000004-02:30, 2027-01-31, 01:02:00, 1 day, 0:00:05]",
         "decimal": "1.10",

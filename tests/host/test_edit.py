@@ -712,6 +712,7 @@ BERLIN = zoneinfo.ZoneInfo("Europe/Berlin")
         (NOON, "2030-06-01 12:00 UTC", NOON),
         (b"", "bytes(00ff)", b"\0\xff"),
         (collections.deque([0], 2), "deque([1, 2])", collections.deque([1, 2], 2)),
+        (collections.deque([["a", 1]]), "deque([['b', 2]])", collections.deque([["b", 2]])),
     ],
 )
 def test_text_gets_type_of_present_value(present: Any, text: str, expected: Any) -> None:
@@ -769,6 +770,9 @@ def test_what_the_state_shows_can_be_typed_back(value: Any) -> None:
         ([1], "[1, …]"),
         ("a", stable_text("a" * 200)),
         (Price(1), "Price(cents=1)"),
+        (collections.Counter("a"), "Counter(items={'a': 1})"),
+        (None, "deque(items=[1], maxlen=2)"),
+        (None, "deque([1], 2)"),
     ],
     ids=lambda it: repr(it)[:30],
 )

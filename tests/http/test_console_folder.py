@@ -71,6 +71,20 @@ VALUES = [
     [Address("Ulm", 2)],
 ]
 
+CONTAINERS = [
+    collections.deque([["ann", 1], ["bob", 2]]),
+    collections.deque([[1], [2]]),
+    collections.deque([[1]]),
+    collections.deque([{1}]),
+    collections.deque(),
+    collections.Counter(a=1),
+    collections.Counter(),
+    collections.OrderedDict(items={"a": 1}),
+    frozenset({frozenset({1})}),
+    range(1, 9, 2),
+    Address("Ulm"),
+]
+
 
 @pytest.fixture(scope="module")
 def browser():
@@ -285,9 +299,73 @@ def test_click_on_a_value_fills_the_edit_which_keeps_the_type(shop, page):
     until(lambda: shop.db.get(Order, "o02").tags == {"bulk", "sample"})
 
 
+def replace(page, path, text, *, allows_type=False):
+    """Send the form of an edit, and return its output."""
+    form = panel(page, "Edit")
+    form.get_by_label("Path").fill(path)
+    if allows_type:
+        form.get_by_label("Allow another type").check()
+    search(page, "Replace by", text)
+    expect(form.locator("output")).not_to_have_text("waiting…")
+    return form.locator("output").text_content()
+
+
+def begin_edits(shop, page, name, content):
+    """Put a dict into a new box, and open that dict and the form. Return the box."""
+    box = shop.db.get(Box, name)
+    box.put(content)
+    page.goto(object_address("Box", name))
+    toggle = panel(page, "State").get_by_role("button", name="content")
+    if toggle.get_attribute("aria-expanded") != "true":
+        toggle.click()
+    node(page, repr(list(content)[-1])).locator(".type").click()
+    expect(panel(page, "Edit").get_by_label("Path")).to_be_visible()
+    return box
+
+
+def test_edit_takes_what_the_history_shows(shop, page):
+    values = VALUES + CONTAINERS
+    texts = []
+    for name, part in {"values-": VALUES, "containers-": CONTAINERS}.items():
+        for number, value in enumerate(part):
+            shop.db.get(Box, f"{name}{number}").put(value)
+        page.goto("/#/history?class=Box")
+        calls = rows(page).filter(has_text=name).locator(".act > div:first-child code")
+        expect(calls).to_have_count(len(part))
+        texts += [it.removeprefix("put(content=")[:-1] for it in calls.all_text_contents()[::-1]]
+    same = {f"same{number}": value for number, value in enumerate(values)}
+    empty = {f"none{number}": None for number in range(len(values))}
+    box = begin_edits(shop, page, "pasted", same | empty)
+    for key, text, value in zip(same | empty, texts * 2, values * 2, strict=True):
+        assert "→" in replace(page, f"content.{key}", text), text
+        assert repr(box.content[key]) == repr(value), text
+
+
+def test_edit_changes_a_type_only_if_the_input_needs_that(shop, page):
+    cases = [
+        (None, '{"$date": "2027-01-31"}', False, datetime.date(2027, 1, 31)),
+        ([], "[Address(city='Ulm')]", False, [Address("Ulm")]),
+        (collections.Counter(b=2), "Counter(items={'a': 1})", False, collections.Counter(b=2)),
+        ("yes", "['no']", False, "yes"),
+        ("yes", "13", False, "13"),
+        ("yes", "1.10", True, "yes"),
+        ("yes", "13", True, 13),
+        (1, "Decimal(13)", True, decimal.Decimal(13)),
+        ([1], "(1, 2)", True, (1, 2)),
+        (decimal.Decimal("12.5"), "13", True, decimal.Decimal(13)),
+        (decimal.Decimal("12.5"), "13.5", True, decimal.Decimal("13.5")),
+        (collections.deque([1], 2), "deque([3])", True, collections.deque([3], 2)),
+    ]
+    box = begin_edits(shop, page, "types", {f"k{at}": it[0] for at, it in enumerate(cases)})
+    for at, (_, text, allows_type, expected) in enumerate(cases):
+        replace(page, f"content.k{at}", text, allows_type=allows_type)
+        assert repr(box.content[f"k{at}"]) == repr(expected), text
+    expect(page.get_by_label("Allow another type")).not_to_be_checked()
+
+
 def test_edit_takes_what_the_state_shows(shop, page):
     box = shop.db.get(Box, "unchanged")
-    content = {f"key.{number}": value for number, value in enumerate(VALUES)}
+    content = {f"key.{number}": value for number, value in enumerate(VALUES + CONTAINERS)}
     box.put(content)
     page.goto(object_address("Box", "unchanged"))
     form = panel(page, "Edit")
@@ -320,6 +398,7 @@ def test_edit_loses_nothing_that_the_state_omits(shop, page):
         node(page, key).locator(".type").click()
         page.keyboard.press("Enter")
         expect(form.locator("output")).to_contain_text(f"{key}: ")
+    assert "→" in replace(page, "times.0", "2027-01-31T11:00:00+01:00", allows_type=True)
     assert box.content.maxlen == 2
     assert str(box.times[0].tzinfo) == "Europe/Berlin"
 

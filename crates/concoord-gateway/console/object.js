@@ -64,7 +64,7 @@ export function objectPage({ class: className = "", name = "" }, signal) {
   });
   const refreshAll = () => [refreshNow, tree.refresh, history.refresh].forEach((wake) => wake());
   const methods = methodsPanel(object, signal, refreshAll);
-  const editor = new EditPanel(object, signal, refreshAll);
+  const editor = new EditPanel(object, signal, refreshAll, (path) => tree.nodeAt(path));
   for (const node of [history.node, methods, editor.node]) node.classList.add("late");
   return [
     element("div.title", {}, pageHeading([classLink(className)], nameOf(name)), summary),

@@ -46,6 +46,16 @@ function nameInEdit({ key, step }) {
   return /^['"]/.test(key) || !key.includes(".") ? key : JSON.stringify(key);
 }
 
+/** Returns the node below `outer` that the path of an edit names, if it is loaded. */
+function nodeBelow(outer, path) {
+  for (const child of outer?.children ?? []) {
+    const name = nameInEdit(child);
+    if (!`${path}.`.startsWith(`${name}.`) || !hasPath(child, outer)) continue;
+    return path === name ? child : nodeBelow(child, path.slice(name.length + 1));
+  }
+  return undefined;
+}
+
 export class StateTree extends Panel {
   #className;
   #read;
@@ -76,6 +86,11 @@ export class StateTree extends Panel {
       this.#draw();
     };
     this.refresh = poll(signal, PAUSE_MS, refresh, this.showProblem);
+  }
+
+  /** Returns the node at the path of an edit, if it is loaded. */
+  nodeAt(path) {
+    return nodeBelow(this.#root, path);
   }
 
   #opens(node, path) {

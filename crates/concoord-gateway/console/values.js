@@ -15,7 +15,14 @@ export function quoted(text) {
   return quote + text.replaceAll("\\", "\\\\").replaceAll(quote, `\\${quote}`).replaceAll("\n", "\\n") + quote;
 }
 
-function instance({ kind, name, fields = {} }) {
+/** Returns the arguments of a standard class, as in `deque([1], maxlen=2)`. Only its options have names. */
+function standardArguments({ maxlen, factory, ...content }) {
+  const options = Object.entries({ maxlen, factory }).filter(([, it]) => it !== undefined && it !== null);
+  return separated([...Object.values(content).map(value), ...named(options)]);
+}
+
+function instance({ kind, module, name, fields = {} }) {
+  if (module === "concoord.common" || module === "pathlib") return [name, "(", standardArguments(fields), ")"];
   // An empty combination of flags has no name.
   const isMember = kind?.endsWith("enum") && fields.name;
   return isMember ? token("constant", `${name}.${fields.name}`) : [name, "(", separated(named(Object.entries(fields))), ")"];

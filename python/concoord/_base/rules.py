@@ -200,6 +200,8 @@ class Rules:
     """The error of `start_job` outside an atomic method names that function, and not `get`."""
     shows_urls: bool = _since(6)
     """The short text of a URL of pydantic has the address, and is not `Url()`."""
+    shows_deques_with_brackets: bool = _since(6)
+    """The short text of a deque is `deque([1, 2])`, and not `deque(1, 2)`."""
 
 
 def _of(version: int) -> Rules:

@@ -49,6 +49,8 @@ class Group(NamedTuple):
     items: list[Node]
     pairs: list[tuple[Node, Node]]
     """The keys and values of a mapping, or the names and values of fields."""
+    has_names: bool
+    """Whether a pair is written as `name=value`."""
 
 
 Node = Word | Group | str | bytes
@@ -113,7 +115,7 @@ class _Parser:
     def _group(self, name: str, opening: str, depth: int) -> Node:
         items: list[Node] = []
         pairs: list[tuple[Node, Node]] = []
-        has_comma = True
+        has_comma, has_names = True, False
         while not self._skip(_CLOSING[opening]):
             if not has_comma:
                 raise NotationError
@@ -122,6 +124,7 @@ class _Parser:
                 pairs.append((first, self.value(depth + 1)))
             elif name and isinstance(first, Word) and self._skip("="):
                 pairs.append((first.text, self.value(depth + 1)))
+                has_names = True
             else:
                 items.append(first)
             has_comma = self._skip(",")
@@ -130,7 +133,7 @@ class _Parser:
         if not name and opening == "(" and len(items) == 1 and not has_comma:
             return items[0]
         unnamed = {"[": "list", "(": "tuple", "{": "set" if items else "dict"}
-        return Group(name or unnamed[opening], items, pairs)
+        return Group(name or unnamed[opening], items, pairs, has_names)
 
     def _skip(self, mark: str) -> bool:
         token = _TOKEN.match(self._text, self._position)

@@ -132,6 +132,13 @@ def _advice(present: Any) -> str:
     return f"no text spells a value of type {cls.__name__}: use concoord.edit in Python"
 
 
+def _check_pairs(node: Group, cls: type) -> None:
+    """Refuse a form such as `Counter(items={'a': 1})`, whose names would become items."""
+    is_container = parts.container_of(cls) is not None and not storage_of(cls).positions
+    if is_container and node.pairs and (node.has_names or not issubclass(cls, dict)):
+        raise ValueError
+
+
 class _Reader:
     """Gives types to the tree of a text. A model decides only where the text leaves a choice."""
 
@@ -151,6 +158,7 @@ class _Reader:
         try:
             if not storage_of(cls).is_open:
                 return self._single(node, cls, model)
+            _check_pairs(node, cls)
             value = self._mapping(node, model) if node.pairs else self._sequence(node, cls, model)
             if not value and issubclass(cls, dict):
                 value = {}
@@ -194,7 +202,12 @@ class _Reader:
 
     def _sequence(self, node: Group, cls: type, model: Model) -> Any:
         match node.items:
-            # Python writes `deque([1, 2])`, where the state shows `deque(1, 2)`.
+            case [Group("list") as inner] if cls is collections.deque:
+                return self.read(inner, model)
+            # In `deque([1], 2)`, the second argument is no item.
+            case [_, *_] if cls is collections.deque:
+                raise ValueError
+            # Python writes `frozenset({1, 2})`, where the state shows `frozenset(1, 2)`.
             case [Group("list" | "set" | "dict" as name) as inner] if cls not in (list, tuple) and (
                 _STANDARD[name] not in model.items.examples
             ):

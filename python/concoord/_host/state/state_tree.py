@@ -142,6 +142,8 @@ class _Tree:
             return _cut(f"({inner},)" if parts.size == len(texts) == 1 else f"({inner})")
         if cls is list or cls is dict:
             return _cut(f"[{inner}]" if cls is list else f"{{{inner}}}")
+        if cls is collections.deque and rules.current.shows_deques_with_brackets:
+            inner = f"[{inner}]"
         return _cut(f"{_class_name(cls)}({inner})")
 
 
