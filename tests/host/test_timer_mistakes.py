@@ -8,6 +8,7 @@ import pytest
 from support.frames import WorkerProcess
 
 import concoord
+import concoord.proxy
 from concoord.testing import LocalObjects
 
 
@@ -83,3 +84,8 @@ def test_old_version_accepts_an_unknown_method(capfd, version) -> None:
     with WorkerProcess("waiting.Alarm", version=version) as worker:
         assert worker.call("set", 1, "rung") is None
     assert version == 1 or "WARNING: the object '' has set a timer" in capfd.readouterr().err
+
+
+def test_built_in_lock_is_refused_since_no_end_of_a_session_would_free_it():
+    with pytest.raises(TypeError, match="Lock needs a replica"):
+        LocalObjects(concoord.proxy.Lock)

@@ -29,6 +29,7 @@ from concoord._base.interface import (
 from concoord._base.no_fork import one_local_step
 from concoord._base.reads import is_read
 from concoord._base.search import Search, only_name
+from concoord._client.base_holder import BaseHolder
 from concoord._client.blocking import finish
 from concoord._client.search_pages import Pages
 from concoord._concoord import TRANSACTION_CALLS_MAX, LocalDriver, decode
@@ -401,8 +402,9 @@ class LocalObjects:
     def end_session(self) -> None:
         """End the session of `caller`, as if that client had exited.
 
-        The locks of the session are released, and its calls of `concoord.call_when_lost` run. Then
-        this method raises the first exception of a timer or a hook, as `advance` does.
+        The locks that the session holds inside your objects are released, and its calls of
+        `concoord.call_when_lost` run. Then this method raises the first exception of a timer or a
+        hook, as `advance` does.
         """
         self._run(self._driver.end_session, [])
         self._raise_failure()
@@ -621,6 +623,9 @@ def _before_search(what: str) -> None:
 
 def _hosted(cls: type) -> type:
     """Accept the proxy of a ready-made class in its place, as `Cluster` does."""
+    if issubclass(cls, BaseHolder):
+        # Only a replica frees such an object when its session ends.
+        raise TypeError(f"{cls.__name__} needs a replica: test it with concoord.testing.Cluster")
     if cls.__module__.startswith(("concoord.proxy.", "concoord.aio.")) and "_class" in vars(cls):
         module, _, name = vars(cls)["_class"].rpartition(".")
         return cast("type", getattr(importlib.import_module(module), name))
