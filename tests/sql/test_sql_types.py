@@ -428,6 +428,22 @@ def test_query_that_would_round_decimals_fails_and_names_the_cast(db) -> None:
     assert found == [(Decimal("12.49") * rate, Decimal("12.5"))]
 
 
+@pytest.mark.parametrize("stored", [Decimal("0.2"), 2])
+def test_text_that_would_be_rounded_to_its_column_is_refused(db, stored) -> None:
+    store(db, [{"price": stored, "code": "0.16"}])
+    for condition, params in (
+        ("price > ?", ["0.16"]),
+        ("price = '0.16'", None),
+        ("price IN ('1', $a)", {"a": "16e-2"}),
+        ("price BETWEEN ? AND 3", ["0.16"]),
+    ):
+        with pytest.raises(duckdb.Error, match="would round the text"):
+            db.sql(f"SELECT count(*) FROM Shelf WHERE {condition}", params)
+    exact = "price = ? AND code = ? AND price >= '0.16'::DECIMAL(9, 1)"
+    found = db.sql(f"SELECT count(*) FROM Shelf WHERE {exact}", [f"{stored:.2f}", "0.16"])
+    assert found.fetchall() == [(1,)]
+
+
 @pytest.mark.parametrize("count", [101, 300])
 def test_values_of_a_class_leave_its_instances_uniform(db, count: int) -> None:
     db.get(Stock, "a").fill(count)

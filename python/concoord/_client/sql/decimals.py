@@ -2,7 +2,8 @@
 
 A sum or a product has 38 digits. If `coalesce`, `CASE` or `UNION` combines it with a decimal that
 has more digits after the point, DuckDB rounds that decimal. So the columns share one scale, and a
-query whose plan still has such a cast fails.
+query whose plan still has such a cast fails. DuckDB also rounds a text such as `'0.14'` to the type
+of the column with which it is compared.
 """
 
 from __future__ import annotations
@@ -10,7 +11,8 @@ from __future__ import annotations
 import json
 import re
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any
+from fractions import Fraction
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 import duckdb
 
@@ -26,6 +28,17 @@ _SHARED_SCALE_MAX = 9
 
 _TYPE = re.compile(r'"[^"]*"|DECIMAL\((\d+),(\d+)\)')
 """Finds the width and the scale of a decimal. It matches a quoted name only to skip it."""
+
+_FRACTION = re.compile(r"\s*[-+]?(\d*\.\d+|\d+\.?\d*[eE]-\d{1,4})\s*")
+"""Matches a number that may have digits after the point."""
+
+_INTEGER_TYPE = re.compile(r"U?(TINY|SMALL|BIG|HUGE)INT|U?INTEGER")
+
+
+def may_round(tables: list[Table], query: str, params: object) -> bool:
+    """Return whether `refuse_rounding` has anything to look for."""
+    texts = [*query.split("'"), *_by_name(params).values()]
+    return bool(scales_in(tables)) or any(map(_is_fraction, texts))
 
 
 def scales_in(tables: list[Table]) -> set[int]:
@@ -61,6 +74,7 @@ def refuse_rounding(connection: duckdb.DuckDBPyConnection, query: str, params: o
     named = {int(it) for it in re.findall(rf"\(\s*{_DIGITS_MAX}\s*,\s*(\d+)\s*\)", query)}
     casts = (it for it in nodes_in(json.loads(plan)) if it.get("type") == "OPERATOR_CAST")
     for cast in casts:
+        _refuse_rounded_text(cast)
         types = zip(_types(cast["arguments"]), _types(cast["return_type"]), strict=False)
         for (_, scale), (width, rounded) in types:
             if width == _DIGITS_MAX and rounded < scale and rounded not in named:
@@ -71,6 +85,39 @@ def refuse_rounding(connection: duckdb.DuckDBPyConnection, query: str, params: o
                 )
 
 
+def _refuse_rounded_text(cast: dict[str, Any]) -> None:
+    (source,) = cast["children"]
+    text = source.get("value", {}).get("value")
+    # A cast that the query names is longer than its text.
+    is_named = cast.get("query_location_length", 0) > source.get("query_location_length", 0)
+    target = cast["return_type"]
+    if is_named or not _is_fraction(text):
+        return
+    if target["id"] == "DECIMAL":
+        scale = target["type_info"]["scale"]
+    elif _INTEGER_TYPE.fullmatch(target["id"]):
+        scale = 0
+    else:
+        return
+    if (Fraction(text) * 10**scale).denominator != 1:
+        raise duckdb.InvalidInputException(
+            f"DuckDB would round the text {text!r:.60} to {scale} digits after the point.\n"
+            "Pass a number, such as a Decimal, or write the number without quotes."
+        )
+
+
+def _is_fraction(value: Any) -> TypeGuard[str]:
+    return isinstance(value, str) and _FRACTION.fullmatch(value) is not None
+
+
+def _by_name(params: object) -> dict[str, Any]:
+    if isinstance(params, list | tuple):
+        params = dict(enumerate(params, 1))
+    if not isinstance(params, dict):
+        return {}
+    return {str(name).lower(): it for name, it in params.items()}
+
+
 def _types(tree: Any) -> list[tuple[int, int]]:
     """Return the width and the scale of each decimal in a part of a plan."""
     decimals = (it for it in nodes_in(tree) if it.get("type") == "DECIMAL_TYPE_INFO")
@@ -79,11 +126,9 @@ def _types(tree: Any) -> list[tuple[int, int]]:
 
 def _with_numbers(connection: duckdb.DuckDBPyConnection, query: str, params: object) -> str:
     """Replace each parameter that is a number by a value of its type, which the plan needs."""
-    if isinstance(params, list | tuple):
-        params = dict(enumerate(params, 1))
-    if not isinstance(params, dict):
+    values = _by_name(params)
+    if not values:
         return query
-    values = {str(name).lower(): it for name, it in params.items()}
     ((tree,),) = connection.execute("SELECT json_serialize_sql(?)", [query]).fetchall()
     places = {
         (it["query_location"], it["query_location_length"]): values.get(it["identifier"].lower())
@@ -96,4 +141,6 @@ def _with_numbers(connection: duckdb.DuckDBPyConnection, query: str, params: obj
         if isinstance(value, int | float | Decimal):
             ((name,),) = connection.execute("SELECT typeof(?)", [value]).fetchall()
             text[start : start + length] = f" CAST('{value}' AS {name}) ".encode()
+        elif _is_fraction(value):
+            text[start : start + length] = f" '{value}' ".encode()
     return text.decode()

@@ -105,7 +105,7 @@ def _bind(
             views.create(connection, table, references, columns, reads_file=reads_file)
 
     def attempt(as_times: set[tuple[str, str]]) -> duckdb.DuckDBPyRelation | duckdb.Error:
-        if decimals.scales_in(tables):
+        if decimals.may_round(tables, query, params):
             create_views(as_times, reads_file=False)
             decimals.refuse_rounding(connection, query, params)
         create_views(as_times, reads_file=True)
