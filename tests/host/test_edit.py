@@ -24,9 +24,11 @@ from edited import DEFAULT_LIMITS, Customer, Invoice, Price, Settings, Status
 from support.frames import CallInfo, Raised, Refused, WorkerProcess
 
 import concoord
+from concoord._base import rules
 from concoord._base.interface import CREATE, EDIT
 from concoord._host.editing import advice, routes, sharing, typed_texts
 from concoord._host.json.errors import MismatchError
+from concoord._host.state import inspection
 from concoord._host.state.state_tree import show, stable_text
 from concoord.exception import (
     BrokenReferenceError,
@@ -388,6 +390,72 @@ def test_edit_shows_no_value_of_the_class_body(db: LocalObjects) -> None:
     assert shown["old"] == "(the default)"
 
 
+@dataclasses.dataclass
+class Blank:
+    fee: decimal.Decimal | None = None
+    due: datetime.date | None = None
+    code: str | None = None
+    either: decimal.Decimal | float | None = None
+
+
+def test_value_over_none_gets_the_declared_type(db: LocalObjects) -> None:
+    texts = {"data.fee": "19.90", "data.due": "2030-06-01", "data.code": "42"}
+    for kind in "texts", "changes":
+        box = box_with(db, "Blank()")
+        box._concoord_edit({"texts": dict.fromkeys(texts, "None")})
+        assert box.ask("self.data == Blank()")
+        box._concoord_edit({kind: texts})
+        assert box.ask("repr(self.data)") == repr(
+            Blank(decimal.Decimal("19.90"), NOON.date(), "42")
+        )
+    box = box_with(db, "Blank()")
+    with pytest.raises(TypeError, match=r"the declared type is str.*change_types=True"):
+        concoord.edit(box, {"data.code": 42})
+    concoord.edit(box, {"data.code": 42}, change_types=True)
+    assert box.ask("self.data.code") == 42
+
+
+@pytest.mark.parametrize("change_types", [False, True])
+def test_fraction_over_none_needs_a_type(db: LocalObjects, *, change_types: bool) -> None:
+    box = box_with(db, "Blank()")
+    with pytest.raises(ValueError, match=r"write Decimal\(19\.90\) or float\(19\.90\)"):
+        box._concoord_edit({"texts": {"data.either": "19.90"}, "change_types": change_types})
+
+
+@pytest.mark.parametrize("word", ["None", "null"])
+def test_bare_none_over_a_text_is_refused(db: LocalObjects, word: str) -> None:
+    box = box_with(db, "'007'")
+    advice = f"data:=null for no value, or data:='\"{word}\"' for the text"
+    with pytest.raises(ValueError, match=advice):
+        box._concoord_edit({"texts": {"data": word}})
+    box._concoord_edit({"texts": {"data": repr(word)}})
+    assert box.data == word
+    with pytest.raises(ValueError, match=advice):
+        box._concoord_edit({"changes": {"alias": None}, "expect_texts": {"data": word}})
+
+
+def test_number_becomes_a_combination_of_flags(db: LocalObjects) -> None:
+    box = box_with(db, "Access.READ")
+    for number in 0, 3:
+        concoord.edit(box, {"data": number})
+        assert box.ask(f"self.data is Access({number})")
+    for number in -1, 4:
+        with pytest.raises(TypeError, match=r"READ, WRITE, or several with \|"):
+            concoord.edit(box, {"data": number})
+
+
+def test_result_has_fields_in_their_declared_order(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert stable_text(Blank()) == show(Blank(), {}, [], 0)["text"]
+    monkeypatch.setattr(rules, "current", rules.VERSION_5)
+    assert stable_text(Blank()) == "Blank(code=None, due=None, either=None, fee=None)"
+
+
+def test_state_says_that_it_has_no_defaults() -> None:
+    contents: Any = types.SimpleNamespace(instance=Box(), waits=None)
+    with pytest.raises(LookupError, match="no class defaults"):
+        inspection.state(contents, 0, ["shared"], 0)
+
+
 def test_refused_edit_restores_a_list_before_the_items_in_it(db: LocalObjects) -> None:
     box = box_with(db, "[{'notes': concoord.SortedDict({5: [n]})} for n in (0, 1)]")
     with pytest.raises(TypeError, match="contains a SortedDict"):
@@ -703,6 +771,10 @@ BERLIN = zoneinfo.ZoneInfo("Europe/Berlin")
         (frozenset(), "frozenset({'a'})", frozenset("a")),
         ({"a": True}, '{"a": false, "b": null}', {"a": False, "b": None}),
         (decimal.Decimal(1), "Decimal('1.10')", decimal.Decimal("1.10")),
+        (Access.READ, "Access.READ | Access.WRITE", Access.READ | Access.WRITE),
+        (Access.READ, "3", Access.READ | Access.WRITE),
+        (None, "[float(1.5), inf]", [1.5, float("inf")]),
+        (None, "timedelta(days=1, seconds=0.5)", datetime.timedelta(1, 0.5)),
         (None, "Decimal(1.10)", decimal.Decimal("1.10")),
         (None, "<Status.PAID: 'paid'>", Status.PAID),
         (None, "[1, 'a', 2030-06-01]", [1, "a", NOON.date()]),
@@ -755,6 +827,8 @@ def test_what_the_state_shows_can_be_typed_back(value: Any) -> None:
         (None, "a"),
         (b"", "00"),
         (None, "007"),
+        ([], "[1.10]"),
+        (Access.READ, "7"),
         (None, "12:00:00"),
         (None, "__import__('os')"),
         (None, "Price(cents=1, currency='EUR')"),

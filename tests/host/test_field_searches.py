@@ -3,11 +3,13 @@
 import asyncio
 import collections
 import contextlib
+import dataclasses
 import datetime
 import fractions
 import inspect
 import itertools
 import json
+import typing
 import uuid
 
 import pydantic
@@ -150,6 +152,73 @@ def test_path_that_no_object_can_have_is_an_error(db):
             list(db.find(Loan, fields=[path]))
 
 
+@dataclasses.dataclass(frozen=True)
+class Address:
+    city: str = "Bern"
+
+
+@dataclasses.dataclass
+class Depot:
+    gate: int
+
+
+class Size(pydantic.BaseModel):
+    width: int = 1
+
+
+class Spot(typing.NamedTuple):
+    row: int = 1
+
+
+class Parcel:
+    def __init__(self, content=None):
+        self.title = "t"
+        self.address = Address()
+        self.parts = {"size": Size(), "spot": Spot(), "list": [1]}
+        self.content = content
+
+    def redirect(self, address: "Address | Depot"):
+        self.address = address
+
+    @concoord.readonly
+    def as_dict(self):
+        return dict(vars(self))
+
+
+@pytest.mark.parametrize(
+    "path", ["titel", "title.x", "address.cty", "parts.size.x", "parts.spot.x", "parts.list.x"]
+)
+def test_later_name_that_no_value_can_have_is_an_error(path):
+    db = LocalObjects(Parcel)
+    db.get(Parcel, "a", content=None)
+    with pytest.raises(LookupError, match=f"no object of Parcel has the .* '{path}'"):
+        db.find(Parcel, fields=[path])
+
+
+def test_later_name_that_some_object_may_have_is_no_error(monkeypatch):
+    db = LocalObjects(Parcel)
+    db.get(Parcel, "a", content=None)
+    paths = ["content.x", "parts.x", "parts.list.7", "address.gate"]
+    assert [it.fields for it in db.find(Parcel, fields=paths)] == [{}]
+    db.get(Parcel, "b", content=7)
+    with pytest.raises(LookupError, match="a value of type int has no 'x'"):
+        db.find(Parcel, fields=["content.x"])
+    db.get(Parcel, "c", content={})
+    assert [it.fields for it in db.find(Parcel, "b", fields=["content.x"])] == [{}]
+    monkeypatch.setattr(field_paths, "SCANNED_MAX", 1)
+    with pytest.warns(Warning, match="a value of type str has no 'x'"):
+        db.find(Parcel, fields=["title.x"])
+
+
+def test_later_name_is_checked_for_methods_but_not_for_a_restricted_token(cluster, session_with):
+    with pytest.raises(LookupError, match=r"has the path 'days\.x'"):
+        cluster.db.get(Auditor).find("Loan", fields=["days.x"])
+    with pytest.raises(LookupError, match=r"has the path 'days\.x'"):
+        list(session_with("admin *").find(Loan, fields=["days.x"]))
+    rows = session_with("read *, attributes *").find(Loan, "a", fields=["days.x"])
+    assert [it.fields for it in rows] == [{}]
+
+
 class Rated:
     rate = fractions.Fraction(1, 3)
 
@@ -191,7 +260,7 @@ def test_methods_of_version_5_get_their_old_fields():
     with WorkerProcess("receipts.Auditor", version=5) as worker:
         worker.ask(frames.restore({}))
         worker.call("lend_card", "a")
-        for fields in True, ["days", "due", "shelf", "daze", "notes.1"]:
+        for fields in True, ["days", "due", "shelf", "daze", "days.x", "notes.1"]:
             (row,) = worker.call("find", "Loan", fields=fields)
             assert list(row.fields) == ["days", "due"]
 

@@ -337,7 +337,10 @@ def test_edit_takes_what_the_history_shows(shop, page):
     empty = {f"none{number}": None for number in range(len(values))}
     box = begin_edits(shop, page, "pasted", same | empty)
     for key, text, value in zip(same | empty, texts * 2, values * 2, strict=True):
-        assert "→" in replace(page, f"content.{key}", text), text
+        typed = re.sub(r"^1\.0$|2\.5", r"float(\g<0>)", text) if key in empty else text
+        if typed != text:
+            assert "or float(" in replace(page, f"content.{key}", text), text
+        assert "→" in replace(page, f"content.{key}", typed), typed
         assert repr(box.content[key]) == repr(value), text
 
 

@@ -202,6 +202,8 @@ class Rules:
     """The short text of a URL of pydantic has the address, and is not `Url()`."""
     shows_deques_with_brackets: bool = _since(6)
     """The short text of a deque is `deque([1, 2])`, and not `deque(1, 2)`."""
+    shows_fields_in_order: bool = _since(6)
+    """The result of an edit has the fields of a dataclass or a model in their declared order."""
 
 
 def _of(version: int) -> Rules:

@@ -79,7 +79,9 @@ def edit(
         proxy: The proxy of the object. For a proxy of `concoord.aio`, await the result.
         changes: The new value for each path. Each value is converted to the type of the present
             value, if that is exact: `10.5` becomes a `Decimal`, and `"paid"` a member of an enum.
-            `None` can replace any value, and any value can replace `None`.
+            `None` can replace any value. Any value can replace `None`, unless the class body
+            annotates the attribute with one type without parts, as in `fee: Decimal | None`. Then
+            the value is converted to that type.
         delete: The paths of items to delete from a list, a dict or a `SortedDict`.
         expect: The value that each of these paths must have before the edit.
         change_types: Store the new values as they are, also if their types differ from the present

@@ -152,7 +152,8 @@ struct Object {
 struct Show {
     #[command(flatten)]
     object: Object,
-    /// Show the attributes of the object, large ones in part. This needs the right admin
+    /// Show the stored attributes of the object, large ones in part, and no defaults of its class.
+    /// This needs the right admin
     #[arg(long)]
     state: bool,
     /// Show this part of the state: names, keys and indexes with dots between them, or a JSON list

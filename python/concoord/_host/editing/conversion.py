@@ -19,6 +19,7 @@ from concoord._host.editing import parts, single_texts
 from concoord._host.editing.parts import MAPPINGS, SEQUENCES, SETS, container_of
 from concoord._host.json.errors import MismatchError
 from concoord._host.json.shape import SINGLE
+from concoord._values.annotated_classes import choices_of, field_annotations
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -38,6 +39,13 @@ class Model:
         self.examples: dict[Any, Any] = {parts.stored_type(it): it for it in examples}
         """One value of each type."""
         self._at: dict[object, Model] = {}
+
+    @classmethod
+    def of_type(cls, declared: type) -> Model:
+        """Return the model for a result of `declared_type`, of which no value is present."""
+        model = cls(())
+        model.examples[declared] = None
+        return model
 
     @functools.cached_property
     def keys(self) -> Model:
@@ -95,6 +103,15 @@ class Model:
 ANY = Model(())
 
 
+def declared_type(holder: Any, name: str) -> type | None:
+    """Return the only type that an annotation allows beside `None`, if that type has no parts."""
+    annotation = field_annotations(parts.stored_type(holder)).get(name)
+    match [it for it in choices_of(annotation) if it is not type(None)]:
+        case [type() as cls] if cls is str or single_texts.has_plain_text(cls):
+            return cls
+    return None
+
+
 def exact(value: Any, model: Model) -> Any:
     """Return a value in the type of its model, or raise `MismatchError`."""
     cls = type(value)
@@ -115,6 +132,8 @@ def converted(value: Any, cls: Any, model: Model) -> Any:
         for member in cls.__members__.values():
             if type(member._value_) is given and member._value_ == value:
                 return member
+        if given is int and issubclass(cls, enum.Flag):
+            return single_texts.flag_of(value, cls)
     # A number would lose the zeros of a code such as "007".
     if (
         given is str
@@ -134,8 +153,9 @@ def converted(value: Any, cls: Any, model: Model) -> Any:
         has_only_attributes = container_of(cls) is None or storage_of(cls).positions
         if given is dict and has_only_attributes and value.keys() == names:
             return _instance({name: value[name] for name in names}, example, model)
+    source = "declared" if example is None else "present"
     raise MismatchError(
-        f"the present type is {cls.__name__}, and this {given.__name__} has no exact conversion"
+        f"the {source} type is {cls.__name__}, and this {given.__name__} has no exact conversion"
     )
 
 

@@ -7,6 +7,7 @@ fails.
 from __future__ import annotations
 
 import functools
+import json
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypedDict
 
@@ -141,9 +142,10 @@ def _check_expected(instance: Any, name: str, expected: Given) -> None:
     if present is MISSING:
         found = "does not exist"
     elif _is_expected(instance, present, expected):
+        _refuse_bare_none(expected, present)
         return
     elif route and _ends_at_default(instance, route):
-        found = "still has the default of its class"
+        found = "still has the default of its class, which a search with fields shows"
     else:
         found = f"is {stable_text(present)}"
     place = f"{expected.path.text!r} of {title_of(type(instance), name)}"
@@ -161,6 +163,16 @@ def _is_expected(instance: Any, present: Any, expected: Given) -> bool:
         return bool(present == typed_texts.convert(expected.value, present, _globals_of(instance)))
     except MismatchError:
         return False
+
+
+def _refuse_bare_none(given: Given, present: Any) -> None:
+    """Refuse the word `None` for a text. The console means no value by it, and a script a text."""
+    if given.is_text and type(present) is str and typed_texts.spells_none(given.value):
+        path = given.path.text
+        raise ValueError(
+            f"{path!r} is a text, so {given.value.strip()} has two meanings: write {path}:=null "
+            f"for no value, or {path}:='{json.dumps(given.value):.100}' for the text"
+        )
 
 
 def _ends_at_default(instance: Any, route: list[Step]) -> bool:
@@ -193,11 +205,21 @@ def _assignment(
         raise TypeError(
             f"{path.text!r} is a {type(old).__name__}, which an edit can't replace{advice}"
         )
+    _refuse_bare_none(given, old)
+    declared = None
+    if old is None and route[-1].is_attribute:
+        declared = conversion.declared_type(routes.value_at(instance, route[:-1]), route[-1].key)
     new = given.value
     try:
         if given.is_text:
             names = _globals_of(instance)
-            new = typed_texts.convert(new, old, names, change_type=request.changes_types)
+            new = typed_texts.convert(
+                new, old, names, change_type=request.changes_types, declared=declared
+            )
+        elif declared is not None:
+            new = fit_value(new, declared, f"the path {path.text!r}") if has_stand_ins else new
+            if not (issubclass(type(new), declared) or request.changes_types):
+                new = conversion.exact(new, conversion.Model.of_type(declared))
         else:
             new = fit_value(new, type(old), f"the path {path.text!r}") if has_stand_ins else new
             has_same_type = type(new) is type(old) and type(new) in IMMUTABLE

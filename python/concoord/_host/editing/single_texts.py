@@ -57,6 +57,20 @@ def read(text: str, cls: type, example: Any = None) -> Any:
     return value
 
 
+def has_plain_text(cls: type) -> bool:
+    """Return whether `read` supports a class, and needs no present value to choose a subclass."""
+    return cls in _EXPECTED or (issubclass(cls, enum.Enum) and bool(cls.__members__))
+
+
+def flag_of(number: int, cls: Any) -> Any:
+    """Return the combination of members that has this value, or raise `MismatchError`."""
+    members = [it for it in cls.__members__.values() if it._value_ & number == it._value_]
+    flag = functools.reduce(operator.or_, members, cls(0))
+    if flag._value_ != number:
+        raise MismatchError(f"expected {_expected(cls)}")
+    return flag
+
+
 def check_zone(value: Any, example: Any) -> None:
     """Refuse a time that Python can't compare with `example`, because only one has a time zone."""
     if example is None or type(value) not in (datetime.datetime, datetime.time):
@@ -69,7 +83,8 @@ def check_zone(value: Any, example: Any) -> None:
 
 def _expected(cls: Any) -> str:
     if issubclass(cls, enum.Enum):
-        return f"one of {', '.join(cls.__members__):.400}"
+        several = ", or several with | between them" if issubclass(cls, enum.Flag) else ""
+        return f"one of {', '.join(cls.__members__):.400}{several}"
     return _EXPECTED.get(cls, f"the text of a value of type {cls.__name__}")
 
 
@@ -103,4 +118,7 @@ def _member(text: str, cls: Any) -> Any:
             return member
     if not issubclass(cls, enum.Flag):
         raise ValueError
-    return functools.reduce(operator.or_, (members[it] for it in name.split("|")))
+    if text.isdecimal():
+        return flag_of(int(text), cls)
+    names = (it.strip().removeprefix(f"{cls.__name__}.") for it in text.split("|"))
+    return functools.reduce(operator.or_, (members[it] for it in names))

@@ -53,7 +53,7 @@ _STANDARD: dict[str, Any] = {
     for it in (
         *(list, tuple, set, frozenset, dict, collections.deque, collections.OrderedDict),
         *(collections.Counter, decimal.Decimal, uuid.UUID, pathlib.PosixPath, complex, bytes),
-        *_OF_INTEGERS,
+        *(float, *_OF_INTEGERS),
     )
 }
 
@@ -71,18 +71,38 @@ _EXAMPLES: dict[type, str] = {
     type(None): "a value such as 'a text', 42, True, 2030-06-01 or Decimal('1.50')",
 }
 
+_NUMBERS = Model([0, 0.0])
+"""The model for the arguments of a form such as `complex(1, 0.5)`."""
+
 _NO_NAMES: Mapping[str, Any] = {}
 
 
+class _FractionError(MismatchError):
+    """Nothing tells whether a number is a float or a decimal."""
+
+
+def spells_none(text: str) -> bool:
+    """Return whether the notation reads a text as `None`."""
+    return _CONSTANTS.get(text.strip(), text) is None
+
+
 def convert(
-    text: str, present: Any, names: Mapping[str, Any] = _NO_NAMES, *, change_type: bool = False
+    text: str,
+    present: Any,
+    names: Mapping[str, Any] = _NO_NAMES,
+    *,
+    change_type: bool = False,
+    declared: type | None = None,
 ) -> Any:
     """Return the value that a text spells, in the type of `present`, or raise `MismatchError`.
 
     `names` are the global names of the hosted class's module. With `change_type`, a text that
     spells no value of the present type may spell another value, and is otherwise a `str`.
+    `declared` stands in for the type of a present `None`.
     """
-    cls = parts.stored_type(present)
+    if declared is not None and spells_none(text):
+        return None
+    cls = declared or parts.stored_type(present)
     is_shortened = text.endswith("…") and len(text) > TEXT_CHARS
     if is_shortened and (cls is not str or text.startswith(("'", '"'))):
         raise MismatchError("expected the whole value, but this text was shortened with …")
@@ -96,9 +116,11 @@ def convert(
             return single_texts.read(text, cls, present)
         except MismatchError as error:
             refusal = error
-    model = Model([present])
+    model = Model([present]) if declared is None else Model.of_type(declared)
     try:
         value = _Reader(names).read(notation.parse(text), model)
+    except _FractionError:
+        raise
     except MismatchError as error:
         if change_type and not re.search(r"""[][(){}<'"]""", text):
             return text
@@ -172,6 +194,12 @@ class _Reader:
         if text in _CONSTANTS:
             return _CONSTANTS[text]
         evident = [it for it, pattern in _SELF_EVIDENT.items() if re.fullmatch(pattern, text)]
+        if float in evident and not model.examples and not text.endswith(("inf", "nan")):
+            number = f"{text:.100}"
+            raise _FractionError(
+                f"no present value or annotation tells the type of {number}: write "
+                f"Decimal({number}) or float({number})"
+            )
         named = self._names.get(text.partition(".")[0]) if "." in text else None
         if isinstance(named, enum.EnumType):
             evident.append(named)
@@ -230,5 +258,8 @@ class _Reader:
                 return bytes.fromhex(text)
         if cls not in (*_OF_INTEGERS, complex) and (cls is not bytes or node.items):
             raise ValueError
-        numbers = [self.read(it, ANY) for it in node.items]
-        return cls(*numbers, **self._mapping(node, ANY))
+        numbers = [self.read(it, _NUMBERS) for it in node.items]
+        named = {self.read(key, ANY): self.read(it, _NUMBERS) for key, it in node.pairs}
+        if len(named) < len(node.pairs):
+            raise ValueError
+        return cls(*numbers, **named)

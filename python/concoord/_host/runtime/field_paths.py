@@ -7,6 +7,7 @@ the search raises. So does a search whose path no object of the class can have.
 from __future__ import annotations
 
 import collections
+import functools
 from typing import TYPE_CHECKING, Any
 
 from concoord._base.facets import Kind, declared, kind_of
@@ -16,9 +17,12 @@ from concoord._host.runtime import class_defaults, possible_attributes
 from concoord._host.runtime.functions import Reference
 from concoord._host.runtime.sorted_dict import END, SortedDict
 from concoord._values import caller_warnings
+from concoord._values.kinds import is_model
 from concoord.exception import AccessDeniedError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from concoord._concoord import ClassObjects
 
 SCANNED_MAX = 10_000
@@ -26,6 +30,9 @@ SCANNED_MAX = 10_000
 
 SCANNED_PAGES_MAX = 16
 """A limit for the same scan if the objects are large."""
+
+_POSSIBLE = "possible"
+"""The key in the row of a scan whose object may have the path."""
 
 
 def default_of(cls: type, name: str, *, hides_defaults: bool) -> Any:
@@ -65,7 +72,7 @@ def check_possible(objects: ClassObjects, cls: type, name: str, *, is_for_client
     """Raise `LookupError` if no object of a class has an attribute, and its code sets none."""
     if possible_attributes.is_possible(cls, name):
         return
-    is_stored = _is_stored(objects, name, is_for_client=is_for_client)
+    is_stored = _scan(objects, functools.partial(_only, name), is_for_client=is_for_client)
     if is_stored is None:
         caller_warnings.add(
             f"fields names the attribute {name!r:.100}, which the code of {cls.__name__} never sets"
@@ -77,25 +84,87 @@ def check_possible(objects: ClassObjects, cls: type, name: str, *, is_for_client
         )
 
 
-def _is_stored(objects: ClassObjects, wanted: str, *, is_for_client: bool) -> bool | None:
-    """Look for an attribute of earlier code in all objects. Return `None` if there are too many."""
+def check_later_names(
+    objects: ClassObjects, cls: type, path: Path, page: list[str], *, is_for_client: bool
+) -> None:
+    """Raise `LookupError` if a path ends early at values of a page, and no object can have it."""
+    examine = functools.partial(_dead_end, cls, path)
+    ends: list[dict[str, Any]] = []
+    while len(ends) < len(page):
+        ends += objects.read(page[len(ends) :], lambda found: list(map(examine, found)))
+    if not any(ends) or any(_POSSIBLE in it for it in ends):
+        return
+    is_possible = _scan(objects, examine, is_for_client=is_for_client)
+    reason = next(filter(None, ends))["reason"]
+    if is_possible is None:
+        caller_warnings.add(f"fields names the path {path.text!r:.200}, but {reason}")
+    elif not is_possible:
+        raise LookupError(
+            f"no object of {cls.__name__} has the path {path.text!r:.200}, because {reason}: "
+            "correct the path in fields"
+        )
+
+
+def _scan(
+    objects: ClassObjects, examine: Callable[[Any], dict[str, Any]], *, is_for_client: bool
+) -> bool | None:
+    """Return whether the row of any object has `_POSSIBLE`, or `None` if there are too many."""
     # The size of a page depends on the cache, so it must not decide the result of a method.
     count_max = SCANNED_MAX if is_for_client else PAGE_ROWS_MAX
     pages_max = SCANNED_PAGES_MAX if is_for_client else count_max
     if objects.total() > count_max:
         return None
     unread = objects.names(b"", END, is_reverse=False, offset=0, count=count_max)
+    is_found = False
     for _ in range(pages_max):
-        if not unread:
+        if not unread or (is_found and is_for_client):
             break
-        found = objects.read(unread, lambda page: [_only(it, wanted) for it in page])
-        if any(found):
-            return True
+        found = objects.read(unread, lambda page: list(map(examine, page)))
+        is_found |= any(_POSSIBLE in it for it in found)
         del unread[: len(found)]
-    return None if unread else False
+    return is_found or (None if unread else False)
 
 
-def _only(instance: Any, name: str) -> dict[str, Any]:
-    """Return a row with one attribute of an object, or an empty row."""
-    value = storage_of(type(instance)).read(instance, Step(name))
-    return {} if value is MISSING else {name: value}
+def _only(name: str, instance: Any) -> dict[str, Any]:
+    """Return the row of a scan for an attribute, which earlier code may have set."""
+    is_stored = storage_of(type(instance)).read(instance, Step(name)) is not MISSING
+    return {_POSSIBLE: True} if is_stored else {}
+
+
+def _dead_end(cls: type, path: Path, instance: Any) -> dict[str, Any]:
+    """Return the row of a scan for a path. It is empty if the path meets `None` or no attribute."""
+    first, *later = path.steps
+    value = storage_of(cls).read(instance, first)
+    if value is MISSING and first.name in class_defaults.names_of(cls):
+        value = declared(cls, first.name)
+    for step in later:
+        if value is MISSING or value is None:
+            return {}
+        holder = value
+        try:
+            value = part_of(holder, step, path, hides_defaults=True)
+        except (TypeError, AccessDeniedError):
+            break
+        if value is MISSING:
+            if _may_get(cls, type(holder), step):
+                break
+            return {"reason": f"a value of type {type(holder).__name__} has no {step.name!r:.100}"}
+    return {_POSSIBLE: True}
+
+
+def _may_get(hosted: type, cls: type, step: Step) -> bool:
+    """Return whether a value of this class, or another one in its place, may get a part."""
+    storage = storage_of(cls)
+    is_item = step.number is not None and issubclass(cls, (list, tuple, collections.deque))
+    if is_item or storage.is_dict or step.name in storage.slots:
+        return True
+    if possible_attributes.is_mentioned(hosted, step.name):
+        return True
+    if not cls.__dictoffset__:
+        return False
+    is_record = is_model(cls) or any(
+        declared(cls, it) is not MISSING for it in ("__dataclass_fields__", "__attrs_attrs__")
+    )
+    return not is_record or any(
+        possible_attributes.is_possible(it, step.name) for it in (cls, hosted)
+    )

@@ -9,10 +9,12 @@ from __future__ import annotations
 import dis
 import functools
 import gc
+import re
 import sys
 from types import CodeType, FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any
 
+from concoord._base.interface import READ_ONLY
 from concoord._host.runtime.determinism import Apart
 from concoord._values.adapter import annotations_of
 from concoord._values.kinds import is_model
@@ -21,6 +23,15 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 _BY_ANY_NAME = {"__dict__", "setattr", "__setattr__", "vars", "exec", "eval"}
+
+_READING = {"__dict__", "vars"}
+"""A read-only method only reads through these."""
+
+_GENERATED_FILES = "<string>", "<attrs generated"
+"""The methods that `dataclasses` and attrs generate assign only the declared fields."""
+
+_NAME = re.compile(r"\b[^\W\d]\w*")
+"""An address in the text of an annotation differs between replicas, and does not match."""
 
 _COPYING_HOOKS = "__getstate__", "__setstate__"
 """These use `__dict__` for the attributes that an object has already."""
@@ -37,8 +48,13 @@ def is_possible(cls: type, name: str) -> bool:
     return name in names or not names.isdisjoint(_BY_ANY_NAME)
 
 
+def is_mentioned(cls: type, name: str) -> bool:
+    """Return whether a name occurs in the code of a class, or of a class that the code uses."""
+    return name in _mentioned_names(cls, with_annotated=True)
+
+
 @functools.lru_cache(maxsize=1024)
-def _mentioned_names(cls: Any) -> set[str]:
+def _mentioned_names(cls: Any, *, with_annotated: bool = False) -> set[str]:
     if is_model(cls) and cls.model_config.get("extra") == "allow":
         return _BY_ANY_NAME
     # Evaluating annotations may run user code, and replicas fill this cache during different calls.
@@ -53,15 +69,40 @@ def _mentioned_names(cls: Any) -> set[str]:
         if type(code) is FunctionType:
             is_own = _is_own(code.__globals__.get("__name__"), packages)
             mentioned = set(_names_in(code.__code__)) if is_own else set()
-            names |= mentioned - _BY_ANY_NAME if code.__name__ in _COPYING_HOOKS else mentioned
-            used = [*_globals_of(code, mentioned), *(code.__closure__ or ()), vars(code)]
+            names |= mentioned - _harmless_in(code)
+            used = _globals_of(code.__globals__, mentioned)
+            used += [*(code.__closure__ or ()), vars(code)]
         else:
             is_own = _is_own(code.__module__, packages)
             used = [*vars(code).values(), *code.__bases__] if is_own else []
+        if with_annotated and is_own:
+            words = _annotated_words(code)
+            names |= words - _BY_ANY_NAME
+            used += _globals_of(getattr(sys.modules.get(code.__module__), "__dict__", {}), words)
         new = {id(it): it for it in _code_in(used) if id(it) not in seen}
         seen.update(new)
         pending += new.values()
     return names
+
+
+def _harmless_in(function: FunctionType) -> set[str]:
+    """Return those of `_BY_ANY_NAME` with which a function gives an object no new attribute."""
+    is_generated = function.__code__.co_filename.startswith(_GENERATED_FILES)
+    # Any other code that `exec` has compiled has the same file name.
+    is_generated &= function.__name__ in ("__init__", "__setattr__", "__delattr__") and (
+        function.__code__.co_qualname != function.__qualname__
+    )
+    if is_generated or function.__name__ in _COPYING_HOOKS:
+        return _BY_ANY_NAME
+    return _READING if hasattr(function, READ_ONLY) else set()
+
+
+def _annotated_words(code: Any) -> set[str]:
+    """Return the annotated names of a class, and the words in the annotations of any code."""
+    with Apart():
+        annotations = annotations_of(code, at_any_version=True)
+        words = {word for it in annotations.values() for word in _NAME.findall(str(it))}
+    return words if type(code) is FunctionType else {*words, *annotations}
 
 
 def _package_of(module: object) -> str:
@@ -88,9 +129,9 @@ def _names_in(code: CodeType) -> Iterator[str]:
             yield from _names_in(constant)
 
 
-def _globals_of(function: FunctionType, names: set[str]) -> list[Any]:
-    """Return the values of these names in a function's module, and in the modules that it uses."""
-    found = list(map(function.__globals__.get, names))
+def _globals_of(module: dict[str, Any], names: set[str]) -> list[Any]:
+    """Return the values of these names in a module, and in the modules that it uses."""
+    found = list(map(module.get, names))
     seen: set[int] = set()
     for value in found:
         if type(value) is ModuleType and id(value) not in seen:

@@ -111,7 +111,7 @@ def for_client(objects: ClassObjects, cls: type, names: list[str], search: Searc
         return rows
 
     rows = objects.read(names, read_page)
-    _check_paths(objects, cls, search, rows, is_for_client=True)
+    _check_paths(objects, cls, search, dict(zip(names, rows, strict=False)), is_for_client=True)
     return rows
 
 
@@ -124,7 +124,7 @@ def for_method(objects: ClassObjects, cls: type, names: list[str], search: Searc
     while len(rows) < len(names):
         unread = names[len(rows) :]
         rows += objects.read(unread, lambda found: [copies.copy(read(it)) for it in found])
-    _check_paths(objects, cls, search, rows, is_for_client=False)
+    _check_paths(objects, cls, search, dict(zip(names, rows, strict=True)), is_for_client=False)
     return rows
 
 
@@ -157,15 +157,26 @@ def all_fields(instance: Any, *, hides_defaults: bool = False) -> Fields:
 
 
 def _check_paths(
-    objects: ClassObjects, cls: type, search: Search, rows: list[Fields], *, is_for_client: bool
+    objects: ClassObjects,
+    cls: type,
+    search: Search,
+    rows: dict[str, Fields],
+    *,
+    is_for_client: bool,
 ) -> None:
-    """Refuse a path whose first attribute no object can have."""
+    """Refuse a path that no object can have. `rows` has the fields by the names of the objects."""
     if search.fields is True or not rules.current.has_complete_fields:
         return
     for path in search.fields or ():
-        if not any(path in row for row in rows):
-            first = path.partition(".")[0]
-            field_paths.check_possible(objects, cls, first, is_for_client=is_for_client)
+        if any(path in row for row in rows.values()):
+            continue
+        first, _, later = path.partition(".")
+        field_paths.check_possible(objects, cls, first, is_for_client=is_for_client)
+        # The outcome depends on parts that are not sent, which a restricted token must not learn.
+        if later and not search.is_restricted:
+            field_paths.check_later_names(
+                objects, cls, Path(path), list(rows), is_for_client=is_for_client
+            )
 
 
 def _reader(cls: type, search: Search) -> Callable[[Any], Fields]:

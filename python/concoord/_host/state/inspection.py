@@ -38,7 +38,7 @@ def state(
     ]
     node = state_tree.show(contents.instance, {"<timers>": calls} if calls else {}, path, offset)
     if node is None:
-        message = "the state has nothing at this path"
+        message = "the state has nothing at this path: it has stored values, but no class defaults"
         raise LookupError(message)
     return node
 

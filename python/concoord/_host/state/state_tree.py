@@ -160,7 +160,7 @@ class Parts:
     ) -> None:
         """`slots` is a cache, by the ids of classes. `added` are further attributes.
 
-        With `is_stable`, the attributes are sorted, and cached properties are left out.
+        With `is_stable`, the attributes have a fixed order, and cached properties are left out.
         """
         cls = type(value)
         self._value = value
@@ -174,7 +174,7 @@ class Parts:
             pairs = [it for each in self._attributes for it in dict.items(each)]
             cached = storage_of(cls).cached
             stored = {name: it for name, it in pairs if type(name) is str and name not in cached}
-            self._attributes = [{name: stored[name] for name in sorted(stored)}]
+            self._attributes = [{name: stored[name] for name in _in_fixed_order(cls, stored)}]
         self._items = 0 if self._base is None else self._base.__len__(value)
         fields = _class_attribute(cls, "_fields") if self._base is tuple else None
         if type(fields) is tuple and len(fields) == self._items:
@@ -244,6 +244,16 @@ def _item_named(mapping: SortedDict[Any, Any], step: str) -> Any:
         if is_found:
             return mapping[key]
     return _MISSING
+
+
+def _in_fixed_order(cls: type, stored: dict[str, Any]) -> list[str]:
+    """Return the fields as their class declares them, and then the other attributes by name."""
+    fields: list[str] = []
+    if rules.current.shows_fields_in_order:
+        for listing in "__dataclass_fields__", "__pydantic_fields__", "__match_args__":
+            if type(names := _class_attribute(cls, listing)) in (dict, tuple):
+                fields += [it for it in names if type(it) is str and it in stored]
+    return list(dict.fromkeys([*fields, *sorted(stored)]))
 
 
 def _attributes(value: Any, slots: list[Any]) -> Iterator[dict[Any, Any]]:

@@ -19,7 +19,8 @@ pub(crate) struct Options {
     /// Name of the object; '' for the one without a name
     name: String,
     /// An existing path such as data.cents or seats.0.row, and its new value, written as `objects
-    /// show --state` shows it or as PATH:=JSON. The value is converted to the present type
+    /// show --state` shows it or as PATH:=JSON. The value is converted to the present type, or
+    /// over None to the annotated type. To replace a text by None, write PATH:=null
     #[arg(value_name = "PATH=TEXT", value_parser = assignment, required_unless_present = "delete")]
     changes: Vec<Assignment>,
     /// Delete this item of a list, a dict or a sorted dict, such as messages.4711; may be repeated
