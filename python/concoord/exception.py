@@ -195,8 +195,9 @@ class CallTimeoutError(ConcoordError, TimeoutError):
 
     Effect: Unknown. The call may have run or not.
 
-    Remedy: Read the object to learn the outcome, or repeat the call if it is safe to repeat. A
-    repeated call is a new call, so both calls may take effect.
+    Remedy: Repeat the call if it is safe to repeat. A repeated call is a new call, so both calls
+    may take effect. Otherwise read the object or its history to learn the outcome, but a call that
+    you don't find there may still be under way.
     """
 
 

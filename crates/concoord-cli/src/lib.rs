@@ -213,9 +213,12 @@ enum Command {
     Archive(archive::Command),
     /// Write the objects of a cluster or a backup as JSON Lines
     ///
-    /// All objects are from one moment. None of your code runs, so the command needs neither Python nor
+    /// All objects are from one moment. The export runs none of your code, so it needs neither Python nor
     /// your packages, and also reads a backup that none of your keys has signed. A running cluster needs
     /// the cluster key, and room for a temporary backup beside the output file or in `TMPDIR`.
+    ///
+    /// If a timer of a closed folder is due, or its replica was killed, the command first opens the
+    /// folder, which runs your methods. `--last-checkpoint` prevents that.
     ///
     /// An output file appears only when the export is complete. A pipe may receive an incomplete export,
     /// so check the exit code.
@@ -223,8 +226,10 @@ enum Command {
     /// Run an SQL query on a copy of the objects, or list the tables
     ///
     /// Each class is a table, and each attribute a column. The query runs on this host, and needs
-    /// DuckDB: pip install 'concoord-rs[sql]'. A running cluster needs the cluster key. None of your
-    /// code runs, so a closed folder may be read-only, and your modules may be missing.
+    /// DuckDB: pip install 'concoord-rs[sql]'. A running cluster needs the cluster key. The query runs
+    /// none of your code, so a closed folder may be read-only, and your modules may be missing. But if
+    /// a timer of a closed folder is due, or its replica was killed, the command first opens the folder,
+    /// which runs your methods. `--last-checkpoint` prevents that.
     ///
     /// The tables and their rules are the same as for `Session.sql` in Python. Without a query, the
     /// command lists the tables with their columns and types, which needs no DuckDB.

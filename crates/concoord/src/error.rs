@@ -30,7 +30,8 @@ pub enum Error {
     /// The cluster had no time for the call within its timeout, or a restore has held the call. The call has
     /// not run, and never will.
     #[error(
-        "the cluster is overloaded or is being restored: the call could not run within {timeout:?}, and never will"
+        "the cluster is overloaded, awaits an upgrade, or is being restored: \
+         the call could not run within {timeout:?}, and never will"
     )]
     Overloaded {
         /// The timeout.
