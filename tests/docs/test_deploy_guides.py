@@ -175,7 +175,7 @@ def test_options_for_clouds_and_containers_are_accepted() -> None:
         text.replace("\\\n", ""),
     )
     lines = [line for line in found if re.search("s3://|--at 1h| -r$", line)]
-    assert len(lines) == 5
+    assert len(lines) == 4
     for line in lines:
         assert "Usage:" in shell(shlex.join(["concoord", *shlex.split(line), "--help"]))
     shell("! concoord restore ./archive --at never --help")

@@ -335,7 +335,7 @@ def test_commands_for_compose_list_the_replicas_and_restore_them(hosts: Hosts):
     for n in range(3):
         hosts.stop(n)
     rebuild = re.fullmatch("for name in replica2 replica3; do (.*); done", loop)[1]
-    for n, command in (1, rebuild), (2, rebuild), (0, restore.replace("--at 1h", before)):
+    for n, command in (1, rebuild), (2, rebuild), (0, f"{restore} {before}"):
         run(command, n)
     hosts.start_as_in_guide(0, 1, 2)
     assert sorted(hosts.member_ids()) == hosts.addresses[:3]
