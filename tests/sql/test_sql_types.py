@@ -428,6 +428,14 @@ def test_query_that_would_round_decimals_fails_and_names_the_cast(db) -> None:
     assert found == [(Decimal("12.49") * rate, Decimal("12.5"))]
 
 
+def test_zeros_of_a_constant_and_a_long_neighbour_disturb_no_decimal(db) -> None:
+    store(db, [{"price": Decimal("120.5"), "rate": Decimal("1.123456789")}])
+    query = "SELECT coalesce(sum(price), 0.00), max(price * price * price * price) FROM Shelf"
+    assert db.sql(query).fetchall() == [(Decimal("120.5"), Decimal("120.5") ** 4)]
+    with pytest.raises(duckdb.Error, match="would round"):
+        db.sql("SELECT coalesce(sum(price), 0.05) FROM Shelf")
+
+
 @pytest.mark.parametrize("stored", [Decimal("0.2"), 2])
 def test_text_that_would_be_rounded_to_its_column_is_refused(db, stored) -> None:
     store(db, [{"price": stored, "code": "0.16"}])

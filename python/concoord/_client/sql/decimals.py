@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _DIGITS_MAX = 38
 
-_SHARED_SCALE_MAX = 9
+_SHARED_SCALE_MAX = 4
 """A longer scale is not shared, since it would leave no room for products."""
 
 _TYPE = re.compile(r'"[^"]*"|DECIMAL\((\d+),(\d+)\)')
@@ -77,12 +77,20 @@ def refuse_rounding(connection: duckdb.DuckDBPyConnection, query: str, params: o
         _refuse_rounded_text(cast)
         types = zip(_types(cast["arguments"]), _types(cast["return_type"]), strict=False)
         for (_, scale), (width, rounded) in types:
-            if width == _DIGITS_MAX and rounded < scale and rounded not in named:
+            is_chosen = width == _DIGITS_MAX and rounded not in named
+            if is_chosen and rounded < scale and not _is_exact_constant(cast, scale - rounded):
                 raise duckdb.InvalidInputException(
                     f"the query combines decimals with {rounded} and {scale} digits after the "
                     f"point, and DuckDB would round them to {rounded}.\nCast each of them to one "
                     f"type, as in coalesce(a::DECIMAL(38, {scale}), b::DECIMAL(38, {scale}))."
                 )
+
+
+def _is_exact_constant(cast: dict[str, Any], dropped_digits: int) -> bool:
+    """Return whether a cast drops only zeros of a constant, as in `coalesce(sum(price), 0.00)`."""
+    (source,) = cast["children"]
+    digits = source.get("value", {}).get("value")
+    return type(digits) is int and digits % 10**dropped_digits == 0
 
 
 def _refuse_rounded_text(cast: dict[str, Any]) -> None:
