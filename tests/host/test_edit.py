@@ -434,6 +434,34 @@ def test_bare_none_over_a_text_is_refused(db: LocalObjects, word: str) -> None:
         box._concoord_edit({"changes": {"alias": None}, "expect_texts": {"data": word}})
 
 
+@pytest.mark.parametrize("change_types", [False, True])
+@pytest.mark.parametrize("form", ["{}", "{{'a': [{}]}}", "Slotted({})", "Pair('a', {})"])
+def test_typed_value_keeps_what_its_notation_omits(
+    db: LocalObjects, form: str, *, change_types: bool
+) -> None:
+    for present, typed in {
+        "collections.deque([Status.PAID], 2)": "collections.deque([Status.PAID])",
+        "collections.defaultdict(int, a=1)": "collections.defaultdict(None, a=1)",
+        "NOON.astimezone(BERLIN)": "datetime.datetime.fromisoformat('2030-06-01T14:00+02:00')",
+    }.items():
+        box = box_with(db, form.format(present))
+        before = box.ask("repr(self.data)")
+        changes = {"data": eval(form.format(typed))}
+        box._concoord_edit({"changes": changes, "change_types": change_types, "show": True})
+        assert box.ask("repr(self.data)") == before
+        concoord.edit(box, changes)
+        assert box.ask("repr(self.data)") == repr(changes["data"])
+
+
+def test_typed_value_keeps_its_own_limit_and_factory_and_all_its_items(db: LocalObjects) -> None:
+    box = box_with(db, "(collections.deque([1], 2), collections.defaultdict(int))")
+    with pytest.raises(ValueError, match="keeps at most 2 items"):
+        box._concoord_edit({"changes": {"data.0": collections.deque([1, 2, 3])}, "show": True})
+    own = collections.deque([1, 2, 3], 5), collections.defaultdict(list)
+    box._concoord_edit({"changes": {"data": own}, "show": True})
+    assert box.ask("repr(self.data)") == repr(own)
+
+
 def test_number_becomes_a_combination_of_flags(db: LocalObjects) -> None:
     box = box_with(db, "Access.READ")
     for number in 0, 3:

@@ -180,28 +180,33 @@ class Parcel:
     def redirect(self, address: "Address | Depot"):
         self.address = address
 
+    def finish(self, total):
+        self.title = {"total": total, "tax": 0}
+
     @concoord.readonly
     def as_dict(self):
         return dict(vars(self))
 
 
 @pytest.mark.parametrize(
-    "path", ["titel", "title.x", "address.cty", "parts.size.x", "parts.spot.x", "parts.list.x"]
+    "path", ["title.x", "address.cty", "parts.size.x", "parts.spot.x", "parts.list.x"]
 )
-def test_later_name_that_no_value_can_have_is_an_error(path):
+def test_later_name_that_no_present_value_can_have_gives_a_warning(path):
     db = LocalObjects(Parcel)
     db.get(Parcel, "a", content=None)
-    with pytest.raises(LookupError, match=f"no object of Parcel has the .* '{path}'"):
-        db.find(Parcel, fields=[path])
+    with pytest.warns(Warning, match=f"fields names the path '{path}'"):
+        assert [it.fields for it in db.find(Parcel, fields=[path])] == [{}]
+    with pytest.raises(LookupError, match="no object of Parcel has the attribute 'titel'"):
+        db.find(Parcel, fields=["titel"])
 
 
 def test_later_name_that_some_object_may_have_is_no_error(monkeypatch):
     db = LocalObjects(Parcel)
     db.get(Parcel, "a", content=None)
-    paths = ["content.x", "parts.x", "parts.list.7", "address.gate"]
+    paths = ["content.x", "parts.x", "parts.list.7", "address.gate", "title.total"]
     assert [it.fields for it in db.find(Parcel, fields=paths)] == [{}]
     db.get(Parcel, "b", content=7)
-    with pytest.raises(LookupError, match="a value of type int has no 'x'"):
+    with pytest.warns(Warning, match="a value of type int has no 'x'"):
         db.find(Parcel, fields=["content.x"])
     db.get(Parcel, "c", content={})
     assert [it.fields for it in db.find(Parcel, "b", fields=["content.x"])] == [{}]
@@ -211,11 +216,11 @@ def test_later_name_that_some_object_may_have_is_no_error(monkeypatch):
 
 
 def test_later_name_is_checked_for_methods_but_not_for_a_restricted_token(cluster, session_with):
-    with pytest.raises(LookupError, match=r"has the path 'days\.x'"):
-        cluster.db.get(Auditor).find("Loan", fields=["days.x"])
-    with pytest.raises(LookupError, match=r"has the path 'days\.x'"):
-        list(session_with("admin *").find(Loan, fields=["days.x"]))
-    rows = session_with("read *, attributes *").find(Loan, "a", fields=["days.x"])
+    with pytest.warns(Warning, match=r"names the path 'days\.typo'"):
+        cluster.db.get(Auditor).find("Loan", fields=["days.typo"])
+    with pytest.warns(Warning, match=r"names the path 'days\.typo'"):
+        list(session_with("admin *").find(Loan, fields=["days.typo"]))
+    rows = session_with("read *, attributes *").find(Loan, "a", fields=["days.typo"])
     assert [it.fields for it in rows] == [{}]
 
 

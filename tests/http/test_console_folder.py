@@ -358,6 +358,8 @@ def test_edit_changes_a_type_only_if_the_input_needs_that(shop, page):
         (decimal.Decimal("12.5"), "13", True, decimal.Decimal(13)),
         (decimal.Decimal("12.5"), "13.5", True, decimal.Decimal("13.5")),
         (collections.deque([1], 2), "deque([3])", True, collections.deque([3], 2)),
+        (collections.deque([0], 2), "deque([Plan.GOLD])", True, collections.deque([Plan.GOLD], 2)),
+        (None, "float(19.90)", True, 19.9),
     ]
     box = begin_edits(shop, page, "types", {f"k{at}": it[0] for at, it in enumerate(cases)})
     for at, (_, text, allows_type, expected) in enumerate(cases):
@@ -404,6 +406,13 @@ def test_edit_loses_nothing_that_the_state_omits(shop, page):
     assert "→" in replace(page, "times.0", "2027-01-31T11:00:00+01:00", allows_type=True)
     assert box.content.maxlen == 2
     assert str(box.times[0].tzinfo) == "Europe/Berlin"
+
+    box.put(collections.defaultdict(int, {Plan.GOLD: 3}))
+    expect(node(page, "content").locator(".type").first).to_contain_text("defaultdict")
+    node(page, "content").locator(".type").first.click()
+    page.keyboard.press("Enter")
+    expect(form.locator("output")).to_contain_text("content: defaultdict")
+    assert box.content.default_factory is int
 
     box.put("x" * 300)
     shown = node(page, "content").locator(".verbatim")

@@ -365,6 +365,12 @@ function construct(name, given) {
   // The command shows `set('a', 'b')`, and Python writes `frozenset({'a', 'b'})`.
   const inner = positional.length === 1 && (Array.isArray(first) ? first : first?.$set);
   if ((name === "set" || name === "frozenset") && named.length === 0) return { [`$${name}`]: inner || positional };
+  if (name === "float" && positional.length === 1 && named.length === 0) {
+    // This form asks for a float, so the typed digits need not be kept.
+    const number = Number(typeof first === "number" ? first : first?.$float);
+    if (Number.isFinite(number)) return { $float: Object.is(number, -0) ? "-0.0" : String(number) };
+    return first?.$float ? first : fail("float takes a number, as in float(1.5).");
+  }
   if (name === "complex" && positional.length === 2) return complexOf(positional.map((it) => String(it?.$float ?? it)));
   if (name === "timedelta") {
     const parts = { days: 0, seconds: 0, microseconds: 0 };

@@ -386,10 +386,10 @@ class Session:
         Raises:
             TypeError: An option is unknown, or a value has a type that no index can store. Or a
                 path in `fields` names a property, or leads to a value that can't be sent.
-            LookupError: No object has a path of `fields`, and the code never mentions the missing
-                name. A name after a dot is checked only in values that can't get it, such as texts,
-                numbers and dataclasses, and for a token only if it has `--admin`. A class with
-                more than 10,000 objects gives a warning instead.
+            LookupError: No object has the first attribute of a path of `fields`, and the code never
+                mentions it. A class with more than 10,000 objects gives a warning instead. So does
+                such a name after a dot, if the present values can't get it, as texts, numbers and
+                dataclasses can't. A token gets that warning only if it has `--admin`.
             TooLargeError: The search has more than 10,000 combinations of `any_of` values, or one
                 request would visit more than 250,000 keys.
         """

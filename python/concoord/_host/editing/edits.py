@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypedDict
 from concoord._base.paths import MISSING
 from concoord._base.ready_made import READY_MADE
 from concoord._host.arguments import fit_value
-from concoord._host.editing import conversion, parts, routes, sharing, typed_texts
+from concoord._host.editing import conversion, omitted, parts, routes, sharing, typed_texts
 from concoord._host.editing.changing import Changes
 from concoord._host.editing.lasting import Trial
 from concoord._host.editing.request import Given, Request
@@ -232,6 +232,12 @@ def _assignment(
         if given.is_text:
             raise ValueError(message) from None
         raise TypeError(f"{message}. To store another type, pass change_types=True") from None
+    # Only the gateway and the command ask for the values, and their inputs may be typed by hand.
+    if request.shows_values and not given.is_text:
+        try:
+            new = omitted.completed(new, conversion.Model([old]))
+        except MismatchError as error:
+            raise ValueError(f"{path.text!r}: {error.flaws[0][1]}") from None
     return _Change(path, route, old, new, _ends_at_default(instance, route))
 
 

@@ -1,7 +1,7 @@
 """Handles the paths of `fields` that lead to no stored attribute or key.
 
 A row lacks a path only if its object has no such value. A value that the object has is given, or
-the search raises. So does a search whose path no object of the class can have.
+the search raises. So does a search whose first attribute no object of the class can have.
 """
 
 from __future__ import annotations
@@ -87,22 +87,19 @@ def check_possible(objects: ClassObjects, cls: type, name: str, *, is_for_client
 def check_later_names(
     objects: ClassObjects, cls: type, path: Path, page: list[str], *, is_for_client: bool
 ) -> None:
-    """Raise `LookupError` if a path ends early at values of a page, and no object can have it."""
+    """Warn if a path ends early at values of a page, and no object is likely to have it.
+
+    This is no error, since a method may store any value that a caller passes.
+    """
     examine = functools.partial(_dead_end, cls, path)
     ends: list[dict[str, Any]] = []
     while len(ends) < len(page):
         ends += objects.read(page[len(ends) :], lambda found: list(map(examine, found)))
     if not any(ends) or any(_POSSIBLE in it for it in ends):
         return
-    is_possible = _scan(objects, examine, is_for_client=is_for_client)
-    reason = next(filter(None, ends))["reason"]
-    if is_possible is None:
+    if not _scan(objects, examine, is_for_client=is_for_client):
+        reason = next(filter(None, ends))["reason"]
         caller_warnings.add(f"fields names the path {path.text!r:.200}, but {reason}")
-    elif not is_possible:
-        raise LookupError(
-            f"no object of {cls.__name__} has the path {path.text!r:.200}, because {reason}: "
-            "correct the path in fields"
-        )
 
 
 def _scan(

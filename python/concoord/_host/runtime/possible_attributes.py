@@ -72,6 +72,8 @@ def _mentioned_names(cls: Any, *, with_annotated: bool = False) -> set[str]:
             names |= mentioned - _harmless_in(code)
             used = _globals_of(code.__globals__, mentioned)
             used += [*(code.__closure__ or ()), vars(code)]
+            if with_annotated and is_own:
+                names.update(_texts_in(code.__code__.co_consts))
         else:
             is_own = _is_own(code.__module__, packages)
             used = [*vars(code).values(), *code.__bases__] if is_own else []
@@ -127,6 +129,15 @@ def _names_in(code: CodeType) -> Iterator[str]:
     for constant in code.co_consts:
         if type(constant) is CodeType:
             yield from _names_in(constant)
+
+
+def _texts_in(constants: tuple[Any, ...]) -> Iterator[str]:
+    """Yield the texts among the constants of a function, which may be keys of a dict."""
+    for constant in constants:
+        if type(constant) is str:
+            yield constant
+        elif type(constant) in (tuple, CodeType):
+            yield from _texts_in(getattr(constant, "co_consts", constant))
 
 
 def _globals_of(module: dict[str, Any], names: set[str]) -> list[Any]:

@@ -164,7 +164,7 @@ def _check_paths(
     *,
     is_for_client: bool,
 ) -> None:
-    """Refuse a path that no object can have. `rows` has the fields by the names of the objects."""
+    """Check the paths that no row has. `rows` has the fields by the names of the objects."""
     if search.fields is True or not rules.current.has_complete_fields:
         return
     for path in search.fields or ():
