@@ -178,7 +178,8 @@ def test_folder_is_a_cluster_of_its_own(project: Project, live: Cluster) -> None
     live.start(COUNTER)
     assert str(project.data) in live.run("key", "client", "web").stderr
     token = create_token(live, "web", "-b", project.data)
-    assert live.output("call", "getvalue", "--key", token, "-b", project.data) == "0\n"
+    call = "call", "getvalue", "--class=Counter"
+    assert live.output(*call, "--key", token, "-b", project.data) == "0\n"
     assert not opens(token, live)
 
 

@@ -280,7 +280,7 @@ def refuse_lookups(db):
         book.lose()
         book.lost_since()
         concoord.fields(book)
-    assert transaction.results == [None, "today", {"lost": "today", "flags": []}]
+    assert transaction.results == [None, "today", {"lost": "today", "flags": [], "shelf": "main"}]
 
 
 def test_transaction_refuses_attributes_and_items(db):

@@ -324,8 +324,10 @@ def test_asyncio_awaits_what_python_lets_it(address, name):
             cart[0] = "tea"
             with pytest.raises(TransactionError, match="has no value"):
                 _ = cart.items
+            await cart.add("rum")
+        assert (len(block.results), await cart.items) == (2, ["tea", "jam", "rum"])
+        with pytest.raises(TypeError, match=r"Cart\.numbers can't be sent"):
             await concoord.fields(cart)
-        assert block.results[1]["items"] == ["tea", "jam"]
         assert await concoord.create(db.get(Cart, f"{name}2"), str(name))
         assert await db.one(Cart.by_owner, str(name)) == db.get(Cart, f"{name}2")
         assert await db.one(Cart.by_owner, "nobody") is None
