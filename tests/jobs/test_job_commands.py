@@ -45,6 +45,8 @@ def hang(job):
 
 @jobs.task(max_attempts=1)
 def fail(job, text):
+    import logging
+    logging.warning("got %s", text)
     raise ValueError(text)
 """
 
@@ -186,7 +188,7 @@ def test_log_of_a_worker_escapes_the_texts_of_users(cluster, worker):
         with pytest.raises(JobFailedError):
             jobs.start("fail", [HOSTILE]).result(20)
         process.terminate()
-        assert "ValueError: \\x1b[2J\n  forged\\u202e\n" in process.communicate()[1]
+        assert "got \\x1b[2J\n  forged\\u202e\n" in process.communicate()[1]
 
 
 @pytest.mark.parametrize(

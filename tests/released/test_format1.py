@@ -203,6 +203,8 @@ def test_old_default_folder_is_not_passed_over(replicas):
 
     place = "-a", host, "-p", port
     replicas.output(*RESTORE, "--replace", "--no-serve", "--data-dir", folder.name, *place)
+    # A release before 3.0 has left no note of the folder beside the key file.
+    shutil.rmtree(replicas.folder / "key.clusters")
     refused = replicas.run("replica", "-w", *place, "-oarchive.Archive")
     assert refused.returncode == 10
     assert f"start it with --data-dir {folder.name}" in refused.stderr
