@@ -453,6 +453,15 @@ def test_typed_value_keeps_what_its_notation_omits(
         assert box.ask("repr(self.data)") == repr(changes["data"])
 
 
+def test_typed_item_does_not_get_the_limit_of_its_neighbour(db: LocalObjects) -> None:
+    box = box_with(db, "[collections.deque([1], 2), collections.deque([1])]")
+    typed = [collections.deque([1]), collections.deque([2])]
+    with pytest.raises(ValueError, match="differ in their maxlen"):
+        box._concoord_edit({"changes": {"data": typed}, "show": True})
+    box._concoord_edit({"changes": {"data.1": typed[1]}, "show": True})
+    assert box.ask("[it.maxlen for it in self.data]") == [2, None]
+
+
 def test_typed_value_keeps_its_own_limit_and_factory_and_all_its_items(db: LocalObjects) -> None:
     box = box_with(db, "(collections.deque([1], 2), collections.defaultdict(int))")
     with pytest.raises(ValueError, match="keeps at most 2 items"):

@@ -39,6 +39,7 @@ class Model:
         self.examples: dict[Any, Any] = {parts.stored_type(it): it for it in examples}
         """One value of each type."""
         self._at: dict[object, Model] = {}
+        self._differences: dict[type, bool] = {}
 
     @classmethod
     def of_type(cls, declared: type) -> Model:
@@ -77,6 +78,13 @@ class Model:
         if key not in self._at:
             self._at[key] = Model(self._named[key])
         return self._at[key]
+
+    def differ_in(self, cls: type, attribute: str) -> bool:
+        """Return whether the values of a type have different values of an attribute."""
+        if cls not in self._differences:
+            first, *others = (getattr(it, attribute) for it in self._values if type(it) is cls)
+            self._differences[cls] = any(it != first for it in others)
+        return self._differences[cls]
 
     def is_new_among_numbers(self, key: object) -> bool:
         """Return whether a mapping lacks the key, and has only numbers or booleans of one type."""

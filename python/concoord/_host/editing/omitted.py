@@ -18,11 +18,21 @@ from concoord._values import zones
 if TYPE_CHECKING:
     from concoord._host.editing.conversion import Model
 
+_OMITTED: dict[type, str] = {
+    collections.deque: "maxlen",
+    collections.defaultdict: "default_factory",
+    datetime.datetime: "tzinfo",
+}
+
 
 def completed(value: Any, model: Model) -> Any:
     """Return a value with what it lacks and its model has, or raise `MismatchError`."""
     cls = type(value)
     example = model.examples.get(cls)
+    if cls in _OMITTED and type(example) is cls and model.differ_in(cls, _OMITTED[cls]):
+        raise MismatchError(
+            f"the present values differ in their {_OMITTED[cls]}: edit each of them by its own path"
+        )
     if cls is datetime.datetime and example is not None and type(value.tzinfo) is datetime.timezone:
         return zones.with_same_offset(value, example.tzinfo) or value
     if not model.examples or not storage_of(cls).is_open:
