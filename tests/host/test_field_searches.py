@@ -196,8 +196,8 @@ def test_later_name_that_no_present_value_can_have_gives_a_warning(path):
     db.get(Parcel, "a", content=None)
     with pytest.warns(Warning, match=f"fields names the path '{path}'"):
         assert [it.fields for it in db.find(Parcel, fields=[path])] == [{}]
-    with pytest.raises(LookupError, match="no object of Parcel has the attribute 'titel'"):
-        db.find(Parcel, fields=["titel"])
+    with pytest.raises(LookupError, match="no object of Parcel has the attribute 'heading'"):
+        db.find(Parcel, fields=["heading"])
 
 
 def test_later_name_that_some_object_may_have_is_no_error(monkeypatch):
