@@ -120,7 +120,8 @@ impl StepNotes {
 
     /// Returns the list of the edited paths, if an edit ends with this outcome and has succeeded.
     fn take_edited(&mut self, outcome: Option<&Outcome>) -> Option<Bytes> {
-        self.edited.take().filter(|_| matches!(outcome, Some(Outcome::Returned(_))))
+        let edited = self.edited.take();
+        if matches!(outcome, Some(Outcome::Returned(_))) { edited } else { None }
     }
 
     /// If the innermost running act is a call of [`LOST_HOOK`] that has caused no further note,

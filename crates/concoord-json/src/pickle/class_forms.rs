@@ -8,6 +8,7 @@ use std::collections::HashMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use concoord_pickle::Pickle;
 use concoord_protocol::code::Sources;
 use concoord_protocol::code_notes::{ABSENT_CLASSES, OUTLINES};
 use concoord_protocol::value::Value;
@@ -39,6 +40,9 @@ const PACKAGE_OUTLINES_BYTES_MAX: usize = 256 << 20;
 
 /// Maximum classes around a class.
 const DEPTH_MAX: usize = 3;
+
+/// Returns the value of the pickle of a default.
+type ReadDefault = fn(&Pickle<'_>, &ClassForms) -> Value;
 
 /// The forms of classes, by their dotted names.
 #[derive(Debug, Default)]
@@ -134,11 +138,8 @@ impl ClassForms {
         self.of_absent.get(hosted).unwrap_or(self)
     }
 
-    /// Like [`ClassForms::of`], but also reads the [outlines](OUTLINES), which a cluster stores from
-    /// version 5 on. They describe more classes, such as those with bases and those of packages. With
-    /// these forms, an instance also shows the defaults of its class.
-    #[must_use]
-    pub fn with_outlines(sources: &Sources) -> Self {
+    /// Does the work of [`Self::with_outlines`].
+    pub(super) fn of_outlines(sources: &Sources, read: ReadDefault) -> Self {
         let mut all = Self::of(sources);
         for (class, shape) in package_shapes(sources).unwrap_or_default() {
             all.add_shape(class.replace(':', "."), shape);
@@ -152,9 +153,9 @@ impl ClassForms {
             declarations
                 .extend(declared.into_iter().map(|(at, it)| (format!("{module}.{at}"), it)));
         }
-        all.declare(declarations);
+        all.declare(declarations, read);
         for (hosted, AbsentClass { declared, .. }) in absent_classes(sources) {
-            all.of_absent.entry(hosted).or_default().declare(declared);
+            all.of_absent.entry(hosted).or_default().declare(declared, read);
         }
         all
     }
@@ -179,12 +180,13 @@ impl ClassForms {
     }
 
     /// Call this after all shapes were added, since a default may be a member of an enum.
-    fn declare(&mut self, declared: HashMap<String, Declared>) {
+    fn declare(&mut self, declared: HashMap<String, Declared>, read: ReadDefault) {
         let scalars = declared.iter().filter(|(_, it)| it.is_scalar).map(|(it, _)| it.as_str());
         for class in scalars.chain(STANDARD_ENUMS) {
             self.forms.insert(class.into(), Some(Form::Value));
         }
-        let defaults = declared.iter().map(|(class, it)| (class.clone(), it.read_defaults(self)));
+        let value = |pickle: &Pickle<'_>| read(pickle, self);
+        let defaults = declared.iter().map(|(class, it)| (class.clone(), it.read_defaults(value)));
         self.defaults = defaults.collect();
         self.declared = declared;
     }

@@ -7,8 +7,6 @@ use concoord_pickle::Pickle;
 use concoord_protocol::value::Value;
 use serde::Deserialize;
 
-use super::class_forms::ClassForms;
-use super::tree::Tree;
 use crate::complete::fields;
 
 /// The class of the value that stands for a default which only the code can compute.
@@ -34,12 +32,16 @@ pub struct Declared {
 }
 
 impl Declared {
-    /// Returns the values of the attributes that an instance has not assigned.
-    pub(super) fn read_defaults(&self, forms: &ClassForms) -> Vec<(String, Value)> {
+    /// Returns the values of the attributes that an instance has not assigned. `read` returns the
+    /// value of a pickle.
+    pub(super) fn read_defaults(
+        &self,
+        read: impl Fn(&Pickle<'_>) -> Value,
+    ) -> Vec<(String, Value)> {
         let value = |text: &String| {
             let bytes = STANDARD.decode(text).ok()?;
             let pickle = Pickle::read(&bytes).ok()?;
-            Some(Tree::new(&pickle, forms).value(pickle.root()))
+            Some(read(&pickle))
         };
         let computed = || fields(COMPUTED_DEFAULT, Vec::new());
         let defaults = self.defaults.iter();

@@ -9,6 +9,7 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use concoord_pickle::{Id, Instance, Object, Pickle};
+use concoord_protocol::code::Sources;
 use concoord_protocol::value::Value;
 
 use super::class_forms::{ClassForms, Form};
@@ -62,6 +63,16 @@ enum Mark {
     Open,
     Converted,
     Moved(usize),
+}
+
+impl ClassForms {
+    /// Like [`ClassForms::of`], but also reads the [outlines](OUTLINES), which a cluster stores from
+    /// version 5 on. They describe more classes, such as those with bases and those of packages. With
+    /// these forms, an instance also shows the defaults of its class.
+    #[must_use]
+    pub fn with_outlines(sources: &Sources) -> Self {
+        Self::of_outlines(sources, |pickle, forms| Tree::new(pickle, forms).value(pickle.root()))
+    }
 }
 
 impl<'a> Tree<'a> {
