@@ -58,7 +58,7 @@ fn tls_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
 }
 
 impl SystemAccess {
-    /// Loads the certificate authorities of the host, and those of the setting `ca_bundle`. There may be
+    /// Loads the certificate authorities that the host or the setting `ca_bundle` names. There may be
     /// none: keys from files and endpoints with `http://` need none.
     ///
     /// # Errors

@@ -45,7 +45,8 @@ fn tagged(integer: &str) -> String {
 
 /// Replaces each integer outside of strings for which `replacement` returns a text.
 fn replace(json: &str, replacement: impl Fn(&str) -> Option<String>) -> Cow<'_, str> {
-    let (mut replaced, mut copied) = (String::new(), 0);
+    let mut replaced = String::new();
+    let mut copied = 0;
     for (start, word) in words(json) {
         let digits = word.strip_prefix('-').unwrap_or(word);
         let is_integer = !digits.is_empty() && digits.bytes().all(|it| it.is_ascii_digit());
@@ -60,7 +61,8 @@ fn replace(json: &str, replacement: impl Fn(&str) -> Option<String>) -> Cow<'_, 
 /// Returns the texts between the punctuation of JSON, each with its position. A string is one word.
 pub(crate) fn words(json: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut next_start = 0;
-    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     // The added space ends the last word.
     json.bytes().chain(*b" ").enumerate().filter_map(move |(at, byte)| {
         is_in_string ^= byte == b'"' && !is_escaped;

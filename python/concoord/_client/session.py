@@ -684,7 +684,7 @@ class Session:
 
         After a timeout or the loss of the session, the batch sends no further calls. The class of
         each exception in `results` says whether that call may have run. After Ctrl-C or a
-        cancellation, up to 384 calls beyond those in `results` may have run. The timeout of a call
+        cancellation, up to 384 calls that `results` lacks may have run. The timeout of a call
         includes the time of the calls that are under way before it. So if each method takes more
         than a tenth of a second, give the session a longer `timeout`.
 

@@ -67,7 +67,7 @@ enum Mark {
 
 impl ClassForms {
     /// Like [`ClassForms::of`], but also reads the [outlines](OUTLINES), which a cluster stores from
-    /// version 5 on. They describe more classes, such as those with bases and those of packages. With
+    /// version 5 on. They describe more classes, such as subclasses and the classes of packages. With
     /// these forms, an instance also shows the defaults of its class.
     #[must_use]
     pub fn with_outlines(sources: &Sources) -> Self {

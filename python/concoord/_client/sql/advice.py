@@ -34,7 +34,7 @@ def explaining(tables: list[Table], text: str) -> Iterator[None]:
     except duckdb.CatalogException as error:
         if "Table with name" not in str(error):
             raise
-        # DuckDB's further lines suggest tables, but it knows only those that the query names.
+        # DuckDB's further lines suggest tables, but it knows only the tables that the query names.
         raise _with_advice(error, "`concoord sql` without a query lists the tables.") from None
     except duckdb.BinderException as error:
         mixtures = [it for table in tables for it in table.mixtures if mentions(text, it.name)]

@@ -123,7 +123,7 @@ def edit(
 
 
 def _given(kwargs: dict[str, Any], of_values: str, of_texts: str) -> list[_Given]:
-    """Return the items of the argument with values, and those of the argument with texts."""
+    """Return the items of both arguments: the given values, and the given texts."""
     found: list[_Given] = []
     for argument in of_values, of_texts:
         items = kwargs.get(argument)

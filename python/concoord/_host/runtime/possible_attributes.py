@@ -88,7 +88,7 @@ def _mentioned_names(cls: Any, *, with_annotated: bool = False) -> set[str]:
 
 
 def _harmless_in(function: FunctionType) -> set[str]:
-    """Return those of `_BY_ANY_NAME` with which a function gives an object no new attribute."""
+    """Return the names in `_BY_ANY_NAME` with which a function adds no attribute."""
     is_generated = function.__code__.co_filename.startswith(_GENERATED_FILES)
     # Any other code that `exec` has compiled has the same file name.
     is_generated &= function.__name__ in ("__init__", "__setattr__", "__delattr__") and (

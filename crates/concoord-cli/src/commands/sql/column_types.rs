@@ -309,7 +309,8 @@ impl Place {
         let parts = self.parts();
         let nested = parts.iter().filter(|it| it.field_count() > 0).count();
         let left = limit.checked_sub(parts.len());
-        let share = left.filter(|_| Self::merged(parts.into_iter()).has_mixture());
+        let is_shared = left.is_some() && Self::merged(parts.into_iter()).has_mixture();
+        let share = if is_shared { left } else { None };
         match (&mut self.r#type, share.and_then(|it| it.checked_div(nested))) {
             (Type::List(items) | Type::Map { values: items, .. }, _) => items.limit_fields(limit),
             (Type::Struct(it), Some(share)) => {

@@ -114,7 +114,8 @@ impl MixedColumn {
     fn about_good_fields(&self, column: &Field) -> Option<String> {
         let Type::Struct(it) = &column.place.r#type else { return None };
         let good = &it.fields.0.values().find(|it| !it.place.has_mixture())?.name;
-        let (name, json) = (&column.name, &self.json_name);
+        let name = &column.name;
+        let json = &self.json_name;
         Some(format!("\nThe other fields of {name} work under {json}, as in {json}.{good}."))
     }
 }

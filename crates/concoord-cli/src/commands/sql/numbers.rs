@@ -103,7 +103,7 @@ impl Numbers {
         let (least, greatest) = self.ints.unwrap_or_default();
         if self.has_decimals {
             // In Python, 0.1 differs from Decimal("0.1").
-            decimal.filter(|_| self.floats != Some(Floats::Rounded))
+            if self.floats == Some(Floats::Rounded) { None } else { decimal }
         } else if self.floats.is_some() {
             // The digits that Python prints keep the order of floats, also among integers.
             let fits_double = least.unsigned_abs().max(greatest.unsigned_abs()) <= DOUBLE_INT_MAX;

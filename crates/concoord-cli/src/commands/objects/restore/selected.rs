@@ -56,7 +56,8 @@ impl Selected {
         let renamed = BTreeMap::from_iter(names.filter(|(old, new)| old != new));
         let old_class =
             renamed.iter().find(|(_, new)| **new == class).map_or(&class, |(old, _)| old);
-        let (scratch, code_digest) = (scratch_store()?, code.digest());
+        let scratch = scratch_store()?;
+        let code_digest = code.digest();
         let (mut tables, names) = copy(saved, old_class, is_wanted, &scratch)?;
         if *old.code != code && !names.is_empty() {
             note(
