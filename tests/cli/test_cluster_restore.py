@@ -208,3 +208,25 @@ def test_queues_are_paused_until_the_printed_command(project, cluster):
     assert cluster.ask("calls", "list", "--json").strip() == "[]"
     cluster.output(*shlex.split(advice.partition("\n  concoord ")[2]))
     assert "is paused" not in cluster.run("jobs", "-b", cluster.bootstrap).stderr
+
+
+def test_prepared_copy_is_deleted_when_all_processes_get_sigterm(project, cluster):
+    stop = project.folder / "stop"
+    waiting = f"import os\nwhile os.path.exists({str(stop)!r}):  # concoord: ignore\n    pass\n"
+    project.write("shop.py", waiting + SHOP)
+    project.output(OPEN + "db.jobs('mail').start('send')")
+    assert project.command("snapshot", "save", "saved", "-b", "./data").returncode == 0
+    cluster.start(COUNTER)
+    (temporary := project.folder / "temporary").mkdir()
+    cluster.environment["TMPDIR"] = str(temporary)
+    # The replica that pauses the queues now waits for its worker.
+    stop.touch()
+    words = "restore", project.folder / "saved", "--trust", "-b", cluster.bootstrap
+    process = cluster.spawn("restore", *cluster.program, *words)
+    cluster.until(lambda: list(temporary.glob("concoord-scratch-*/data")))
+    with open(f"/proc/{process.pid}/task/{process.pid}/children") as children:
+        for child in children.read().split():
+            os.kill(int(child), signal.SIGTERM)
+    process.kill()
+    stop.unlink()
+    cluster.until(lambda: not list(temporary.glob("concoord-scratch-*")))

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
-import signal
 import subprocess
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import pytest
 from support.cluster import Cluster
 from support.dev import CONCOORD
 from support.folders import OPEN
@@ -180,23 +181,46 @@ def test_closed_folder_has_the_defaults_and_columns_of_its_classes(project: Proj
     assert ask(books) == expected
 
 
-def test_copy_of_a_closed_folder_is_deleted_when_all_processes_get_sigterm(project: Project):
+def test_kill_during_the_copy_of_a_closed_folder_leaves_no_file(project: Project) -> None:
     project.output(OPEN + "cart.add(1)")
     temporary = project.folder / "temporary"
     temporary.mkdir()
-    # The copy of the folder waits for a writer of this pipe.
-    (project.folder / "data" / "lock.tmp").unlink(missing_ok=True)
-    os.mkfifo(project.folder / "data" / "lock.tmp")
-    environment = {**os.environ, "TMPDIR": str(temporary), "PATH": ""}
+    # The checksums are copied last, and the command then waits for a writer of this pipe.
+    (checksums,) = project.data.glob("store-*-sums")
+    checksums.unlink()
+    os.mkfifo(checksums)
+    environment = {**os.environ, "TMPDIR": str(temporary)}
     with subprocess.Popen([*CONCOORD, *ITEMS], cwd=project.folder, env=environment) as process:
         try:
-            until(lambda: list(temporary.glob("*/lock.tmp")))
-            children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
-            for child in children:
-                os.kill(int(child), signal.SIGTERM)
+            until(lambda: bytes_of_open_files(process.pid, temporary))
+            assert list(temporary.iterdir()) == []
         finally:
-            process.terminate()
-    until(lambda: not list(temporary.iterdir()))
+            process.kill()
+    assert list(temporary.iterdir()) == []
+
+
+@pytest.mark.parametrize("pattern", ["identity", "log-*", "store-*"])
+def test_file_that_the_user_may_not_read_is_no_damage(project: Project, pattern: str) -> None:
+    project.output(OPEN + "cart.add(1)")
+    for file in project.data.glob(pattern):
+        file.chmod(0)
+    command = [*CONCOORD, *ITEMS]
+    if os.geteuid() == 0:
+        require("root")
+        # In a new namespace, root loses its right to read all files.
+        command = ["unshare", "--user", *command]
+    done = subprocess.run(command, cwd=project.folder, capture_output=True, text=True, check=False)
+    assert (done.returncode, "Permission denied" in done.stderr) == (1, True), done.stderr
+    assert "damaged" not in done.stderr
+
+
+def bytes_of_open_files(pid: int, folder: Path) -> int:
+    total = 0
+    for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            if descriptor.readlink().parent == folder:
+                total += descriptor.stat().st_size
+    return total
 
 
 def test_query_on_a_closed_folder_has_no_temporary_file_with_a_name(project: Project) -> None:

@@ -16,7 +16,8 @@ use crate::checksums::Checksums;
 use crate::error::{Error, Failure, Result, damaged, failed};
 use crate::file::{self, Kind};
 use crate::mark::{self, Mark};
-use crate::{Guard, lock, page_gaps, records, vfs};
+use crate::view::Readers;
+use crate::{Guard, lock, nameless, page_gaps, records, vfs};
 
 const APPLICATION_ID: i32 = i32::from_be_bytes(*b"CnCd");
 
@@ -30,7 +31,7 @@ const WAL_BYTES_MAX: u64 = 16 << 20;
 const WAL_AGE_MAX: Duration = Duration::from_secs(30);
 
 const WRITER_CACHE_KIB: u32 = 16 << 10;
-const READER_CACHE_KIB: u32 = 512;
+pub(crate) const READER_CACHE_KIB: u32 = 512;
 
 /// Connections that are kept for later views.
 const IDLE_READERS_MAX: usize = 4;
@@ -67,7 +68,7 @@ impl Database {
             return Err(damaged("its file is empty"));
         }
         let checksums = Arc::default();
-        let writer = connect(&path, WRITER_CACHE_KIB, &checksums)?;
+        let writer = connect(&path, Access::Original, WRITER_CACHE_KIB, &checksums)?;
         if number(&writer, "page_count")? == 0 {
             return Ok(None);
         }
@@ -79,7 +80,7 @@ impl Database {
         let file = options().create(true).open(path)?;
         let path = path.canonicalize()?;
         let checksums = Arc::default();
-        let writer = connect(&path, WRITER_CACHE_KIB, &checksums)?;
+        let writer = connect(&path, Access::Original, WRITER_CACHE_KIB, &checksums)?;
         if number(&writer, "page_count")? == 0 {
             // SQLite would not tell whether it lacks the space to create these.
             for kind in [Kind::Journal, Kind::Wal] {
@@ -107,16 +108,7 @@ impl Database {
         checksums: Arc<Checksums>,
         failure: &Arc<Failure>,
     ) -> Result<Self> {
-        if number(&writer, "application_id")? != APPLICATION_ID {
-            return Err(damaged("its file belongs to another program"));
-        }
-        let format = number(&writer, "user_version")?;
-        if format != FORMAT {
-            return Err(Error(StoreError::Failed(format!(
-                "it has format {format}, and this release reads only format {FORMAT}; \
-                 use the later release that wrote it"
-            ))));
-        }
+        check_format(&writer)?;
         // `query_row` would skip the last step, which commits, and so miss its error.
         let mode: String = writer.query_one("PRAGMA journal_mode = WAL", [], |row| row.get(0))?;
         if mode != "wal" {
@@ -124,16 +116,7 @@ impl Database {
         }
         // SQLite's own checkpoints would hide their errors.
         writer.execute_batch("PRAGMA wal_autocheckpoint = 0")?;
-        let has_invalid_wal =
-            checkpoint(&writer, "NOOP")?.frames == 0 && bytes(&path, Kind::Wal)? > 0;
-        let mark = Mark::read(&file, &writer, has_invalid_wal)?;
-        let is_new = mark.saves == 0;
-        // Another process may have written the few pages of a new file. This reads them all.
-        if is_new
-            && writer.query_row("PRAGMA quick_check", [], |row| row.get::<_, String>(0))? != "ok"
-        {
-            return Err(damaged("its first pages are invalid"));
-        }
+        let mark = checked_mark(&file, &writer, bytes(&path, Kind::Wal)?)?;
         let checksums_file = options().create(true).open(Kind::Checksums.path(&path))?;
         checksums.load(&checksums_file, mark.digest)?;
         // The last process may have ended before a sync. The next save relies on these files, and
@@ -152,27 +135,12 @@ impl Database {
             failure: Arc::clone(failure),
             checksums,
             checksums_file,
-            needs_save: AtomicBool::new(is_new),
+            needs_save: AtomicBool::new(mark.saves == 0),
             wal_emptied: Instant::now().into(),
             mark: Mutex::new(mark),
             file,
             guard: None,
         })
-    }
-
-    pub(crate) fn take_reader(&self) -> Result<Connection> {
-        let idle = lock(&self.readers).pop();
-        let connect = || connect(&self.path, READER_CACHE_KIB, &self.checksums);
-        // While the WAL is empty, a new connection reads the first page without a lock. The writer
-        // may replace that page meanwhile, so only a second failure counts.
-        idle.map_or_else(|| connect().or_else(|_| connect()), Ok)
-    }
-
-    pub(crate) fn return_reader(&self, reader: Connection) {
-        let mut readers = lock(&self.readers);
-        if readers.len() < IDLE_READERS_MAX {
-            readers.push(reader);
-        }
     }
 
     pub(crate) fn has_long_wal(&self) -> Result<bool> {
@@ -225,6 +193,27 @@ impl Database {
     }
 }
 
+impl Readers for Database {
+    fn take_reader(&self) -> Result<Connection> {
+        let idle = lock(&self.readers).pop();
+        let connect = || connect(&self.path, Access::Original, READER_CACHE_KIB, &self.checksums);
+        // While the WAL is empty, a new connection reads the first page without a lock. The writer
+        // may replace that page meanwhile, so only a second failure counts.
+        idle.map_or_else(|| connect().or_else(|_| connect()), Ok)
+    }
+
+    fn return_reader(&self, reader: Connection) {
+        let mut readers = lock(&self.readers);
+        if readers.len() < IDLE_READERS_MAX {
+            readers.push(reader);
+        }
+    }
+
+    fn failure(&self) -> &Failure {
+        &self.failure
+    }
+}
+
 impl Drop for Database {
     fn drop(&mut self) {
         let writer = lock(&self.writer);
@@ -236,11 +225,56 @@ impl Drop for Database {
     }
 }
 
-fn connect(path: &Path, cache_kib: u32, checksums: &Arc<Checksums>) -> Result<Connection> {
+/// Fails unless the database is a store that this release can read.
+pub(crate) fn check_format(connection: &Connection) -> Result<()> {
+    if number(connection, "application_id")? != APPLICATION_ID {
+        return Err(damaged("its file belongs to another program"));
+    }
+    let format = number(connection, "user_version")?;
+    if format != FORMAT {
+        return Err(Error(StoreError::Failed(format!(
+            "it has format {format}, and this release reads only format {FORMAT}; \
+             use the later release that wrote it"
+        ))));
+    }
+    Ok(())
+}
+
+/// Reads the mark, and fails if the commits that SQLite has recovered don't fit it.
+pub(crate) fn checked_mark(file: &File, connection: &Connection, wal_bytes: u64) -> Result<Mark> {
+    let has_invalid_wal = checkpoint(connection, "NOOP")?.frames == 0 && wal_bytes > 0;
+    let mark = Mark::read(file, connection, has_invalid_wal)?;
+    // Another process may have written the few pages of a new file. This reads them all.
+    let check = || connection.query_row("PRAGMA quick_check", [], |row| row.get::<_, String>(0));
+    if mark.saves == 0 && check()? != "ok" {
+        return Err(damaged("its first pages are invalid"));
+    }
+    Ok(mark)
+}
+
+/// Which files a connection opens.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Original,
+    /// [Files without names](nameless).
+    Copy,
+}
+
+pub(crate) fn connect(
+    path: &Path,
+    access: Access,
+    cache_kib: u32,
+    checksums: &Arc<Checksums>,
+) -> Result<Connection> {
+    let layer = if access == Access::Copy { nameless::vfs_name() } else { vfs::name() };
     // A connection that can only read would not share the lock of the process.
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let connection = Connection::open_with_flags_and_vfs(path, flags, vfs::name())?;
+    let connection = Connection::open_with_flags_and_vfs(path, flags, layer)?;
     vfs::share(&connection, checksums);
+    if access == Access::Copy {
+        // The index of the WAL is then in this connection's memory. This must precede any read.
+        connection.pragma_update(None, "locking_mode", "EXCLUSIVE")?;
+    }
     connection.busy_timeout(Duration::ZERO)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     // A statement is not planned again for each key.
@@ -280,7 +314,7 @@ fn options() -> OpenOptions {
 }
 
 /// Returns the length of a file; 0 if it is absent.
-fn bytes(database: &Path, kind: Kind) -> Result<u64> {
+pub(crate) fn bytes(database: &Path, kind: Kind) -> Result<u64> {
     let absent =
         |error: io::Error| if error.kind() == ErrorKind::NotFound { Ok(0) } else { Err(error) };
     Ok(fs::metadata(kind.path(database)).map(|file| file.len()).or_else(absent)?)

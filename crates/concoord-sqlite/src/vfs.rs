@@ -34,24 +34,36 @@ type Page = [u8; PAGE_BYTES];
 /// Returns the name of the layer. The first call registers it.
 pub(crate) fn name() -> &'static CStr {
     static REGISTERED: Once = Once::new();
-    // SAFETY: SQLite's own VFS is static, and only its `pNext` changes, which is not read here. Of
-    // its functions only `xOpen` uses `pAppData`, and `open` passes the original to that one. The
-    // new VFS is never freed. If anything fails, SQLite later reports that the name is unknown.
+    // SAFETY: SQLite's own VFS is static. If it is missing, SQLite later reports that the name is
+    // unknown.
     REGISTERED.call_once(|| unsafe {
         let inner = ffi::sqlite3_vfs_find(c"unix-excl".as_ptr());
         if !inner.is_null() {
-            let vfs = sqlite3_vfs {
-                szOsFile: size_of::<File>() as c_int + (*inner).szOsFile,
-                pNext: ptr::null_mut(),
-                zName: NAME.as_ptr(),
-                pAppData: inner.cast(),
-                xOpen: Some(open),
-                ..*inner
-            };
-            ffi::sqlite3_vfs_register(Box::into_raw(Box::new(vfs)), 0);
+            register_over(inner, NAME);
         }
     });
     NAME
+}
+
+/// Registers the layer on top of another VFS.
+///
+/// # Safety
+/// `inner` must never be freed. Of its functions only `xOpen` may use `pAppData`, and its files must
+/// have all methods except `xFetch` and `xUnfetch`.
+pub(crate) unsafe fn register_over(inner: *mut sqlite3_vfs, name: &'static CStr) {
+    // SAFETY: only `pNext` of a VFS changes, and the new one does not keep that. `open` passes the
+    // original to its `xOpen`. The new VFS is never freed.
+    unsafe {
+        let vfs = sqlite3_vfs {
+            szOsFile: size_of::<File>() as c_int + (*inner).szOsFile,
+            pNext: ptr::null_mut(),
+            zName: name.as_ptr(),
+            pAppData: inner.cast(),
+            xOpen: Some(open),
+            ..*inner
+        };
+        ffi::sqlite3_vfs_register(Box::into_raw(Box::new(vfs)), 0);
+    }
 }
 
 /// Lets a connection share these checksums. It must be new, and use this layer.
@@ -149,7 +161,7 @@ impl File {
 macro_rules! call {
     ($file:ident.$method:ident($($argument:expr),*)) => {{
         let inner = $file.cast::<File>().add(1).cast::<sqlite3_file>();
-        (*(*inner).pMethods).$method.expect("unix-excl has all methods")(inner, $($argument),*)
+        (*(*inner).pMethods).$method.expect("the inner VFS has all methods")(inner, $($argument),*)
     }};
 }
 
@@ -198,7 +210,7 @@ unsafe extern "C" fn open(
         ffi::SQLITE_OPEN_WAL => Kind::Wal,
         _ => Kind::Journal,
     };
-    // SAFETY: `vfs` is the VFS that `name` has registered. So `file` has room for both files, and
+    // SAFETY: `vfs` is a VFS that `register_over` has registered. So `file` has room for both files, and
     // is aligned to 8 bytes. SQLite closes a file if and only if it has methods. It opens a WAL
     // with a name that leads to the open database, and with the same VFS.
     unsafe {

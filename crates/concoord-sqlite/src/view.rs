@@ -8,22 +8,28 @@ use concoord_store::StoreError;
 use concoord_store::backend::{BackendView, Record, TableId};
 use rusqlite::Connection;
 
-use crate::database::Database;
-use crate::error::Result;
+use crate::error::{Failure, Result};
 use crate::file::PAGE_BYTES;
 use crate::records;
+
+/// A database that lends connections to its views.
+pub(crate) trait Readers: Send + Sync {
+    fn take_reader(&self) -> Result<Connection>;
+    fn return_reader(&self, reader: Connection);
+    fn failure(&self) -> &Failure;
+}
 
 pub(crate) struct View {
     /// It is taken when the view is dropped.
     connection: Option<Connection>,
     /// SQLite may end the transaction at an error. Later reads would then see later commits.
     error: OnceCell<StoreError>,
-    database: Arc<Database>,
+    database: Arc<dyn Readers>,
 }
 
 impl View {
-    pub(crate) fn open(database: Arc<Database>) -> Result<Self, StoreError> {
-        let connection = Some(database.failure.note(database.take_reader())?);
+    pub(crate) fn open(database: Arc<impl Readers + 'static>) -> Result<Self, StoreError> {
+        let connection = Some(database.failure().note(database.take_reader())?);
         let view = Self { connection, error: OnceCell::new(), database };
         view.read(|connection| {
             connection.prepare_cached("BEGIN")?.execute([])?;
@@ -34,12 +40,12 @@ impl View {
     }
 
     fn read<T>(&self, read: impl FnOnce(&Connection) -> Result<T>) -> Result<T, StoreError> {
-        self.database.failure.allows_reads()?;
+        self.database.failure().allows_reads()?;
         if let Some(error) = self.error.get() {
             return Err(error.clone());
         }
         let result = read(self.connection.as_ref().expect("the view is not dropped"));
-        self.database.failure.note(result).inspect_err(|error| _ = self.error.set(error.clone()))
+        self.database.failure().note(result).inspect_err(|error| _ = self.error.set(error.clone()))
     }
 }
 

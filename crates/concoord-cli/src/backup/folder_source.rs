@@ -8,7 +8,6 @@ use concoord_server::date::wall_ms;
 use concoord_server::storage::closed_folder::{ClosedFolder, FolderData};
 use concoord_server::storage::{WrittenBackup, shell_word, write_backup};
 
-use crate::backup::scratch_folder::ScratchFolder;
 use crate::backup::transfer::not_written;
 use crate::exit::{Exit, Failure};
 use crate::output::note;
@@ -25,7 +24,7 @@ pub(crate) struct FolderOptions {
     if_at_rest: bool,
 }
 
-/// A temporary copy of a closed folder. Its files are open, and no longer have names.
+/// A temporary copy of a closed folder. Its files have no names.
 pub(crate) struct FolderCopy {
     pub(crate) data: FolderData,
 }
@@ -34,8 +33,7 @@ impl FolderCopy {
     /// Copies a closed folder. Returns `None` if the folder has no data yet. Only damage of the
     /// folder gives [`Exit::Storage`].
     pub(crate) fn of(folder: &ClosedFolder) -> Result<Option<Self>, Failure> {
-        let scratch = ScratchFolder::new()?;
-        let data = folder.read(scratch.path()).map_err(|error| {
+        let data = folder.read().map_err(|error| {
             Failure::new(if error.is_damage() { Exit::Storage } else { Exit::Failed }, error)
         })?;
         Ok(data.map(|data| Self { data }))

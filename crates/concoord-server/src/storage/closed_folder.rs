@@ -8,10 +8,10 @@ use concoord_core::replica::LogTail;
 
 use super::data_folder::{DataFolder, OPEN_FOLDER};
 use super::folder_watch::LOCK;
-use super::identity_file::{FolderOwner, IDENTITY};
-use super::kept_copies::copy_files;
+use super::identity_file::IDENTITY;
+use super::recovery;
 use super::storage_error::StorageError;
-use super::{Storage, stored_class};
+use crate::old_versions::format1;
 
 /// A data folder that is closed. Programs that open it wait until this is dropped.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub struct ClosedFolder {
     _gate: File,
 }
 
-/// The data of a closed folder, read from a copy.
+/// The data of a closed folder. It stays as it is if a program opens the folder later.
 #[derive(Debug)]
 pub struct FolderData {
     /// The last checkpoint.
@@ -56,37 +56,36 @@ impl ClosedFolder {
         Ok(if is_open { None } else { Some(Self { path: path.into(), _gate: gate }) })
     }
 
-    /// Copies the folder into the empty folder `scratch`, and reads the copy. The store can't be read
-    /// in place, because opening it completes or undoes its last writes. Returns `None` if the folder
-    /// has no data yet. The result keeps its files open, so `scratch` may be deleted at once.
+    /// Reads the folder, and copies its store into temporary files without names. Returns `None` if the
+    /// folder has no data yet.
     ///
     /// # Errors
-    /// If the folder is damaged, or `scratch` has no room for the copy.
-    pub fn read(&self, scratch: &Path) -> Result<Option<FolderData>, StorageError> {
+    /// If the folder is damaged, or the temporary folder has no room for the copy.
+    pub fn read(&self) -> Result<Option<FolderData>, StorageError> {
+        self.read_data().map_err(|error| error.for_folder(&self.path))
+    }
+
+    fn read_data(&self) -> Result<Option<FolderData>, StorageError> {
         if !Self::exists(&self.path) {
-            let content = DataFolder::content_of(&self.path);
-            let content = content.map_err(|error| error.for_folder(&self.path))?;
-            if content.data_files(&self.path).is_empty() {
+            if DataFolder::content_of(&self.path)?.data_files(&self.path).is_empty() {
                 return Ok(None);
             }
-            let damage = StorageError::damaged(&self.path, "the file identity is missing");
-            return Err(damage.for_folder(&self.path));
+            return Err(StorageError::damaged(&self.path, "the file identity is missing"));
         }
-        copy_files(&self.path, scratch).map_err(|error| {
-            let text = format!(
-                " can't be copied to the temporary folder: {error}. TMPDIR names another one"
-            );
-            StorageError::new(&self.path, text)
-        })?;
-        let default_class = stored_class(scratch).unwrap_or_default();
-        let owner = FolderOwner { class: default_class.clone(), witness: false };
-        let opened = Storage::open(scratch, owner);
-        let (_, recovered) = opened.map_err(|error| error.for_folder(&self.path))?;
-        let Some(recovered) = recovered else { return Ok(None) };
-        let tail = LogTail::of(&recovered).map_err(|error| {
-            StorageError::damaged(&self.path, &error.to_string()).for_folder(&self.path)
-        })?;
-        Ok(Some(FolderData { checkpoint: recovered.snapshot, tail, default_class }))
+        format1::refuse_folder(&self.path)?;
+        let folder = DataFolder::for_reading(&self.path)?;
+        let identity = folder.read_identity()?;
+        folder.check_role(&identity, false)?;
+        if !identity.used {
+            return Ok(None);
+        }
+        let Some(recovered) = recovery::read_closed(&folder, &identity)? else { return Ok(None) };
+        let tail = LogTail::of(&recovered).map_err(|error| folder.damaged(&error.to_string()))?;
+        Ok(Some(FolderData {
+            checkpoint: recovered.snapshot,
+            tail,
+            default_class: identity.owner.class,
+        }))
     }
 }
 

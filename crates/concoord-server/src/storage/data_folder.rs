@@ -105,10 +105,11 @@ pub enum Aside {
     Replaced,
 }
 
-/// An open data folder. It is locked, so that no other replica can open it.
+/// An open data folder. Unless it is only read, it is locked, so that no other replica can open it.
 #[derive(Debug)]
 pub(super) struct DataFolder {
     path: PathBuf,
+    /// The lock file, or the folder itself if it is only read.
     lock: File,
     pub(super) reserve: Arc<Reserve>,
     /// Sends nothing. Its receivers see it close once the folder is unlocked.
@@ -161,6 +162,13 @@ impl DataFolder {
         drop(concoord_os::overwrite_in_place(path));
         let (reserve, unlocked) = (Reserve::new(path).into(), watch::Sender::new(()));
         Ok(Self { path: path.into(), lock, reserve, unlocked })
+    }
+
+    /// Returns a folder that is only read. This neither locks it nor changes it.
+    pub(super) fn for_reading(path: &Path) -> Result<Self, StorageError> {
+        let lock = File::open(path).map_err(|error| StorageError::io(path, error))?;
+        let reserve = Reserve::new(path).into();
+        Ok(Self { path: path.into(), lock, reserve, unlocked: watch::Sender::new(()) })
     }
 
     fn lock(folder: &Path) -> Result<File, StorageError> {
@@ -267,14 +275,18 @@ impl DataFolder {
             return self.create_identity(owner, &[]);
         }
         let identity = self.read_identity()?;
-        self.check_owner(&identity, owner)?;
+        self.check_role(&identity, owner.witness)?;
         // An unused folder may have been created with another class or role.
         Ok(Identity { owner: owner.clone(), ..identity })
     }
 
-    /// Checks that the replica may continue with the files of that identity.
-    fn check_owner(&self, identity: &Identity, owner: &FolderOwner) -> Result<(), StorageError> {
-        if !identity.used || identity.owner.witness == owner.witness {
+    /// Checks that a witness, or a replica with data, may continue with the files of that identity.
+    pub(super) fn check_role(
+        &self,
+        identity: &Identity,
+        witness: bool,
+    ) -> Result<(), StorageError> {
+        if !identity.used || identity.owner.witness == witness {
             return Ok(());
         }
         let with = if identity.owner.witness { "with" } else { "without" };
@@ -316,7 +328,7 @@ impl DataFolder {
 
     pub(super) fn read_identity(&self) -> Result<Identity, StorageError> {
         let text = Identity::read_text(&self.path)
-            .map_err(|error| self.damaged(&format!("identity can't be read: {error}")))?;
+            .map_err(|error| StorageError::unreadable(&self.path, IDENTITY, error))?;
         // Check the format first: another one may have other fields.
         if let Some(format) = Identity::format(&text)
             && format != FORMAT

@@ -297,7 +297,7 @@ pub fn write_backup<W: Write>(
 
 /// Copies the state and the log of a closed data folder into the folder `to`, and returns the copies.
 /// They are writable, even if the originals are not. The history is not copied.
-pub(super) fn copy_files(from: &Path, to: &Path) -> io::Result<Vec<File>> {
+fn copy_files(from: &Path, to: &Path) -> io::Result<Vec<File>> {
     let content = DataFolder::content_of(from).map_err(io::Error::other)?;
     let mut paths = content.data_files(from);
     paths.extend([PARTIAL, CRASH_RECORD, IDENTITY].map(|name| from.join(name)));

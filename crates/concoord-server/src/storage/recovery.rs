@@ -8,7 +8,7 @@ use concoord_core::format::durable::{Record, RecordKind, Recovered, Snapshot};
 use concoord_core::format::snapshot_file::{self, SnapshotError};
 use concoord_core::format::wal::{self, Log, Scan, ScanError, WalWriter};
 use concoord_protocol::limits::{SEGMENT_BYTES_MAX, SMALL_SEGMENT_BYTES};
-use concoord_sqlite::Sqlite;
+use concoord_sqlite::{Sqlite, StoreCopy};
 use concoord_store::{Store, StoreError};
 
 use super::data_folder::{Content, DataFolder, delete_history};
@@ -45,11 +45,9 @@ pub(super) fn recover(
     identity: &Identity,
     store: &Store,
 ) -> Result<FolderState, StorageError> {
-    let log = read_log(folder, identity.wal)?;
-    let Some(snapshot) = read_snapshot(folder, store, &log.records)? else {
+    let Some((snapshot, log)) = read(folder, identity, store)? else {
         return Ok(FolderState::new(identity));
     };
-    check_continuity(folder, &snapshot, &log.records)?;
     // Everything is readable and complete. Only now may files be deleted.
     let spare = clean_up(folder, &log, snapshot.index).map_err(|error| folder.failed(error))?;
     // A slow thread of a discarded replica may have created its folder again.
@@ -62,6 +60,29 @@ pub(super) fn recover(
         is_unmarked: log.end.is_some_and(|end| !end.marked),
         recovered: Some(Recovered { snapshot, records: log.records }),
     })
+}
+
+/// Reads the snapshot and the log of a closed folder, and changes none of its files. The tables of the
+/// snapshot are in a temporary copy of the store.
+pub(super) fn read_closed(
+    folder: &DataFolder,
+    identity: &Identity,
+) -> Result<Option<Recovered>, StorageError> {
+    let store = StoreCopy::of(&folder.store(identity)).and_then(Store::open);
+    let store = store.map_err(|error| unusable(folder, &error))?;
+    let found = read(folder, identity, &store)?;
+    Ok(found.map(|(snapshot, log)| Recovered { snapshot, records: log.records }))
+}
+
+fn read(
+    folder: &DataFolder,
+    identity: &Identity,
+    store: &Store,
+) -> Result<Option<(Snapshot, Log)>, StorageError> {
+    let log = read_log(folder, identity.wal)?;
+    let Some(snapshot) = read_snapshot(folder, store, &log.records)? else { return Ok(None) };
+    check_continuity(folder, &snapshot, &log.records)?;
+    Ok(Some((snapshot, log)))
 }
 
 /// Opens the store of that identity. It has no file before its first write.
@@ -113,8 +134,9 @@ fn read_log(folder: &DataFolder, wal: wal::Folder) -> Result<Log, StorageError> 
         if size > SEGMENT_BYTES_MAX {
             return Err(folder.damaged(&format!("log-{number} is larger than the maximum")));
         }
-        read_segment(&path, &mut buffer)
-            .map_err(|error| folder.damaged(&format!("log-{number} can't be read: {error}")))?;
+        read_segment(&path, &mut buffer).map_err(|error| {
+            StorageError::unreadable(folder.path(), &format!("log-{number}"), error)
+        })?;
         scan.segment(number, buffer.filled()).map_err(|error| match error {
             ScanError::Newer { version, .. } => StorageError::newer(folder.path(), version),
             ScanError::Damaged { .. } | ScanError::Missing(_) | ScanError::Foreign(_) => {
@@ -151,6 +173,9 @@ fn read_snapshot(
             }
             Err(SnapshotError::Newer(format)) => {
                 return Err(StorageError::newer(folder.path(), format));
+            }
+            Err(SnapshotError::Io(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
+                return Err(StorageError::io(&folder.snapshot(index), error));
             }
             Err(error) => {
                 unreadable = unreadable.or_else(|| Some(format!("snapshot-{index}: {error}")));

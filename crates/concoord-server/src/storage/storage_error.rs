@@ -40,6 +40,14 @@ impl StorageError {
         Self { cause: Cause::Damage(flaw.into()), ..Self::new(folder, text) }
     }
 
+    /// Reading a file of the folder has failed. That is damage, unless this user may not read the file.
+    pub(super) fn unreadable(folder: &Path, name: &str, error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::PermissionDenied {
+            return Self::io(&folder.join(name), error);
+        }
+        Self::damaged(folder, &format!("{name} can't be read: {error}"))
+    }
+
     /// A folder without data contains a file of another program.
     pub(super) fn other_file(folder: &Path, name: &str) -> Self {
         let text = format!(

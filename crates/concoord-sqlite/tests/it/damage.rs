@@ -3,6 +3,7 @@
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 
+use concoord_sqlite::StoreCopy;
 use concoord_store::backend::Backend;
 use concoord_store::{Store, StoreError};
 use fastrand::Rng;
@@ -48,6 +49,14 @@ fn reports_damage(store: Result<Store, StoreError>, records: &Records) -> bool {
     result.is_err()
 }
 
+/// Does the same for a folder, and checks that a copy for reading comes to the same result.
+fn folder_reports_damage(folder: &Folder, records: &Records) -> bool {
+    let copy = StoreCopy::of(&folder.path("store")).and_then(Store::open);
+    let is_reported = reports_damage(copy, records);
+    assert_eq!(is_reported, reports_damage(Store::open(folder.backend()), records));
+    is_reported
+}
+
 /// Returns each byte of the header, and some of each page.
 fn places(folder: &Folder, name: &str, random: &mut Rng) -> Vec<(u64, u8)> {
     let (header, bytes) = (if name == "store" { 100 } else { 56 }, folder.bytes(name));
@@ -67,8 +76,7 @@ fn flipped_bit_in_a_closed_or_crashed_store_gives_no_wrong_answer() {
         for (at, bit) in places(original, name, &mut random) {
             let folder = original.copy();
             flip(&folder, name, at, bit);
-            let [first, second] =
-                [0; 2].map(|_| reports_damage(Store::open(folder.backend()), &records));
+            let [first, second] = [0; 2].map(|_| folder_reports_damage(&folder, &records));
             assert_eq!(first, second, "{name} {at}");
             reported += u32::from(first);
         }
@@ -89,7 +97,7 @@ fn flipped_bit_in_an_open_store_gives_no_wrong_answer() {
             flip(&folder, name, at, bit);
             reported += u32::from(reports_damage(Ok(store), &records));
             // Closing copies the WAL, which must not give a damaged page a new seal.
-            reports_damage(Store::open(folder.backend()), &records);
+            folder_reports_damage(&folder, &records);
         }
         assert!(reported > 30, "{name}: {reported}");
     }
@@ -122,14 +130,14 @@ fn file_that_is_cut_or_has_a_page_in_another_place_gives_no_wrong_answer() {
         moved.copy_within(at - PAGE..at, at);
         for bytes in [&moved, &whole[..at], &whole[..at + 100], b"not a database"] {
             fs::write(folder.path("store"), bytes).unwrap();
-            let is_reported = reports_damage(Store::open(folder.backend()), &records);
+            let is_reported = folder_reports_damage(&folder, &records);
             assert!(is_reported || bytes.len() > at);
         }
     }
     for name in ["store", "store-wal", "store-sums"] {
         let folder = crashed.copy();
         fs::write(folder.path(name), []).unwrap();
-        assert!(reports_damage(Store::open(folder.backend()), &records), "{name}");
+        assert!(folder_reports_damage(&folder, &records), "{name}");
     }
 }
 
@@ -142,7 +150,7 @@ fn one_intact_copy_of_the_checksums_is_enough() {
         for (places, is_damage) in [(&[9][..], false), (&[4105], false), (&[9, 4105], true)] {
             let folder = original.copy();
             places.iter().for_each(|at| flip(&folder, "store-sums", *at, 0));
-            assert_eq!(reports_damage(Store::open(folder.backend()), &records), is_damage);
+            assert_eq!(folder_reports_damage(&folder, &records), is_damage);
         }
     }
 }
@@ -159,7 +167,7 @@ fn outdated_page_gives_no_wrong_answer() {
         let mut mixed = new.clone();
         mixed[number * PAGE..][..PAGE].copy_from_slice(page);
         fs::write(folder.path("store"), &mixed).unwrap();
-        assert_eq!(reports_damage(Store::open(folder.backend()), &records), mixed != new);
+        assert_eq!(folder_reports_damage(&folder, &records), mixed != new);
         outdated += u32::from(mixed != new);
         if number == 0 {
             assert!(mixed != new, "the first page has the size of the file");
@@ -168,4 +176,37 @@ fn outdated_page_gives_no_wrong_answer() {
         }
     }
     assert!(outdated > 5, "{outdated}");
+}
+
+#[test]
+fn copy_has_the_last_commit_of_a_closed_or_crashed_store_and_changes_no_file() {
+    let (closed, store, records) = filled();
+    let crashed = closed.copy();
+    drop(store);
+    for folder in [closed, crashed] {
+        let files = || {
+            let names = folder.names().into_iter();
+            Vec::from_iter(names.map(|name| (fs::read(folder.path(&name)).unwrap(), name)))
+        };
+        let before = files();
+        let copy = Store::open(StoreCopy::of(&folder.path("store")).unwrap()).unwrap();
+        let first = head(&copy);
+        assert!(files() == before);
+
+        fill(&folder.store(), 0..1000, 30).unwrap();
+        assert!(read(&first)["t"] == records);
+        assert!(read(&head(&copy))["t"] == records, "a second connection");
+        assert!(fill(&copy, [1], 1).is_err());
+    }
+    let absent = StoreCopy::of(&Folder::new().path("store")).and_then(Store::open);
+    assert!(absent.unwrap().head().unwrap().is_none());
+}
+
+#[test]
+fn stray_journal_hides_no_records() {
+    let (folder, store, records) = filled();
+    drop(store);
+    fs::write(folder.path("store-journal"), "not a journal").unwrap();
+    let copy = Store::open(StoreCopy::of(&folder.path("store")).unwrap()).unwrap();
+    assert!(read(&head(&copy))["t"] == records);
 }
