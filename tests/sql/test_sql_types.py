@@ -428,6 +428,18 @@ def test_query_that_would_round_decimals_fails_and_names_the_cast(db) -> None:
     assert found == [(Decimal("12.49") * rate, Decimal("12.5"))]
 
 
+def test_pivot_that_may_round_must_name_its_columns(db) -> None:
+    row = {"price": Decimal("12.49"), "qty": 1, "kind": "a"}
+    store(db, [row | {"offer": it} for it in (Decimal(3), None)])
+    total = "USING sum(coalesce(offer * qty, price * 1.19)) GROUP BY qty"
+    with pytest.raises(duckdb.Error, match="List their values"):
+        db.sql(f"PIVOT Shelf ON kind {total}")
+    with pytest.raises(duckdb.Error, match="would round"):
+        db.sql(f"PIVOT Shelf ON kind IN ('a') {total}")
+    found = db.sql("PIVOT Shelf ON kind IN ('a') USING max(price * 1.19) GROUP BY qty").fetchall()
+    assert found == [(1, Decimal("12.49") * Decimal("1.19"))]
+
+
 def test_zeros_of_a_constant_and_a_long_neighbour_disturb_no_decimal(db) -> None:
     store(db, [{"price": Decimal("120.5"), "rate": Decimal("1.123456789")}])
     query = "SELECT coalesce(sum(price), 0.00), max(price * price * price * price) FROM Shelf"

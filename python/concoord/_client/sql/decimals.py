@@ -68,6 +68,7 @@ def refuse_rounding(connection: duckdb.DuckDBPyConnection, query: str, params: o
 
     DuckDB describes a plan only if its views read no files.
     """
+    _refuse_unchecked_pivot(connection, query)
     typed = _with_numbers(connection, query, params)
     describe = "SELECT json_serialize_plan(?, optimize := false)"
     ((plan,),) = connection.execute(describe, [typed]).fetchall()
@@ -84,6 +85,16 @@ def refuse_rounding(connection: duckdb.DuckDBPyConnection, query: str, params: o
                     f"point, and DuckDB would round them to {rounded}.\nCast each of them to one "
                     f"type, as in coalesce(a::DECIMAL(38, {scale}), b::DECIMAL(38, {scale}))."
                 )
+
+
+def _refuse_unchecked_pivot(connection: duckdb.DuckDBPyConnection, query: str) -> None:
+    """Refuse a `PIVOT` whose columns depend on the data. DuckDB gives no plan for such a query."""
+    (statement,) = connection.extract_statements(query)
+    if statement.type.name == "MULTI":
+        raise duckdb.InvalidInputException(
+            "DuckDB may round the numbers of this PIVOT, and that can be checked only if the query "
+            "names its columns.\nList their values, as in ON status IN ('open', 'paid')."
+        )
 
 
 def _is_exact_constant(cast: dict[str, Any], dropped_digits: int) -> bool:
