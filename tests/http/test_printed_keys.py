@@ -103,6 +103,15 @@ def test_key_from_the_command_finds_its_row(keys):
         assert [it["name"] for it in json.loads(found)] == [name]
 
 
+def test_null_is_refused_if_it_may_mean_none_and_a_text(keys):
+    keys.store("a", group=None)
+    assert keys.names("value=a&value=null", "by_both") == ["0"]
+    keys.store("b", group="null")
+    assert keys.names("value=b&value=null", "by_both") == ["1"]
+    keys.store("a", group="null")
+    assert "both None and the text 'null'" in str(keys.ask("value=a&value=null", "by_both"))
+
+
 def test_quotes_are_a_part_of_the_value_whatever_keys_exist(keys):
     def found(value):
         rows = json.loads(keys.cluster.ask("objects", "find", "Key.by_key", value, "--json"))

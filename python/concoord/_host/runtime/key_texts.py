@@ -7,7 +7,8 @@ of each kind that is stored. The same works for each later attribute and each el
 among the entries that share the values before it. `text_forms.py` then parses the string as each of
 those kinds.
 
-If a string matches stored keys of several kinds, the search finds the objects for all of them.
+If a string matches stored keys of several kinds, the search finds the objects for all of them. Only
+`null` is refused if it matches both `None` and a text, since a missing value is no form of a text.
 """
 
 from __future__ import annotations
@@ -107,7 +108,14 @@ class _Reader:
         """
         found = [it.prefix + key for it in places for key in self._meanings(text, it)]
         if text == _NULL and keeps_none_at(self._index, places[0].path[0]):
-            found += (it.prefix + index_key((None,)) for it in places)
+            of_none = [it.prefix + index_key((None,)) for it in places]
+            has_both = any(map(self._has, found)) and any(map(self._has, of_none))
+            if has_both and rules.current.refuses_mixed_keys:
+                raise ValueError(
+                    f"{self._name(places[0])} has both None and the text 'null', which a URL or a "
+                    "command can't tell apart: search in Python"
+                )
+            found += of_none
         if not found:
             raise self._refusal(text, places[0])
         return found
