@@ -432,7 +432,7 @@ def test_pivot_that_may_round_must_name_its_columns(db) -> None:
     row = {"price": Decimal("12.49"), "qty": 1, "kind": "a"}
     store(db, [row | {"offer": it} for it in (Decimal(3), None)])
     total = "USING sum(coalesce(offer * qty, price * 1.19)) GROUP BY qty"
-    with pytest.raises(duckdb.Error, match="List their values"):
+    with pytest.raises(duckdb.Error, match="List the values"):
         db.sql(f"PIVOT Shelf ON kind {total}")
     with pytest.raises(duckdb.Error, match="would round"):
         db.sql(f"PIVOT Shelf ON kind IN ('a') {total}")

@@ -57,8 +57,8 @@ enum Action {
     ///
     /// Write a string without quotes, `null` for `None`, ISO 8601 for dates and times, `90s` for a
     /// duration, hexadecimal digits for bytes, and the name of a member of an enum. `42` finds the
-    /// number and the string, and `{"$int": "42"}` only the number. `null` also finds the string
-    /// `null`, and is refused if the index has both.
+    /// number and the string, and `{"$int": "42"}` only the number. `null` may also mean the
+    /// string, and is refused if it matches both that and `None`.
     ///
     /// The command keeps its whole output in memory, so pass --limit for a very large class.
     Find(find::Options),

@@ -93,7 +93,8 @@ def _refuse_unchecked_pivot(connection: duckdb.DuckDBPyConnection, query: str) -
     if statement.type.name == "MULTI":
         raise duckdb.InvalidInputException(
             "DuckDB may round the numbers of this PIVOT, and that can be checked only if the query "
-            "names its columns.\nList their values, as in ON status IN ('open', 'paid')."
+            "names its columns.\nList the values of each ON column as constants, as in "
+            "ON status IN ('open', 'paid')."
         )
 
 

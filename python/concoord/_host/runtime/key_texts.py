@@ -8,7 +8,7 @@ among the entries that share the values before it. `text_forms.py` then parses t
 those kinds.
 
 If a string matches stored keys of several kinds, the search finds the objects for all of them. Only
-`null` is refused if it matches both `None` and a text, since a missing value is no form of a text.
+`null` is refused if it matches both `None` and another value, since `None` means a missing value.
 """
 
 from __future__ import annotations
@@ -112,8 +112,8 @@ class _Reader:
             has_both = any(map(self._has, found)) and any(map(self._has, of_none))
             if has_both and rules.current.refuses_mixed_keys:
                 raise ValueError(
-                    f"{self._name(places[0])} has both None and the text 'null', which a URL or a "
-                    "command can't tell apart: search in Python"
+                    f"{self._name(places[0])} has both None and the text 'null' or an infinite "
+                    "float, which a URL or a command can't tell apart: search in Python"
                 )
             found += of_none
         if not found:
