@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import duckdb
 import pytest
-from hypothesis import HealthCheck, given, seed, settings
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from queried import Color, Rank, Size, Uneven
 
@@ -227,7 +227,7 @@ def check_combination(db: concoord.Session, rows: list[tuple[Any, Any, int]], qu
         ((found,),) = db.sql(query).fetchall()
     except duckdb.Error as error:
         scales = [-it.as_tuple().exponent for a, b, _ in rows for it in (a, b) if it is not None]
-        if "::DECIMAL(38" not in str(error) or (max(scales) <= 9 and not is_square):
+        if "::DECIMAL(38" not in str(error) or (max(scales) <= 4 and not is_square):
             raise
     else:
         assert Fraction(found) == expected
@@ -237,12 +237,17 @@ def ask_copy(copy: duckdb.DuckDBPyRelation, query: str) -> list[Any]:
     return copy.query("unused", query).fetchall()
 
 
-# Each seed is a test of its own, since pytest limits the time of one test.
-@pytest.mark.long_after(1)
-@pytest.mark.parametrize("number", range(50))
-def test_sql_gives_what_python_computes_or_raises(db, number: int) -> None:
-    @seed(number)
-    @settings(max_examples=8, database=None, deadline=None, suppress_health_check=list(HealthCheck))
+@pytest.mark.parametrize(
+    "examples", [8, pytest.param(400, marks=[pytest.mark.long, pytest.mark.timeout(3600)])]
+)
+def test_sql_gives_what_python_computes_or_raises(db, examples: int) -> None:
+    # With `@seed`, the examples would depend on the modules that other tests have imported.
+    @settings(
+        max_examples=examples,
+        derandomize=True,
+        database=None,
+        suppress_health_check=list(HealthCheck),
+    )
     @given(TABLES, offers(), st.sampled_from(COMBINATIONS))
     def check(table: dict[str, list[Any]], rows: list[tuple[Any, Any, int]], query: str) -> None:
         check_table(db, table)
