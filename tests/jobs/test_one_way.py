@@ -565,7 +565,9 @@ def test_outcome_that_is_not_replayed_is_found(monkeypatch, kind):
 @pytest.mark.parametrize("is_async", [False, True])
 def test_compensated_failure_that_is_retried_is_found(monkeypatch, is_async):
     monkeypatch.setattr(Steps, "is_followed", lambda *_: False)
-    assert " was (False, " in first_fault(range(200), is_async)
+    fault = first_fault(range(200), is_async)
+    # What has failed is a step, or a race whose racers then run again.
+    assert " was (False, " in fault or "has reacted to the race" in fault
 
 
 @pytest.mark.long

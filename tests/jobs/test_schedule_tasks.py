@@ -363,7 +363,11 @@ def test_each_of_many_rules_starts_one_job_for_each_due_time_through_crashes(cou
             cluster.advance(seconds=(5 * 3600 - now / 1000) % DAY.total_seconds())
             await asyncio.gather(*(set_some() for _ in range(50)))
 
-    with Cluster(3, [Schedule, Jobs], durable=True) as cluster, Jobs(cluster.address) as jobs:
+    with (
+        Cluster(3, [Schedule, Jobs], durable=True) as cluster,
+        # The first call after a restart waits until all due rules have fired.
+        Jobs(cluster.address, timeout=900) as jobs,
+    ):
         asyncio.run(set_rules(jobs))
         first = {rule.name: rule.next_due for rule in Schedule.rules(jobs.session)}
         for crash in lambda: cluster.leader.restart(), cluster.restart:
