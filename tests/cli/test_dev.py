@@ -139,9 +139,10 @@ def test_dev_goes_back_to_earlier_files_unless_they_drop_a_constraint(tmp_path: 
 def test_dev_shows_and_reloads_all_its_classes(tmp_path: Path) -> None:
     write_class(tmp_path / "bank.py", "Account", 1)
     write_class(tmp_path / "chat.py", "Room", 2)
-    with Dev(tmp_path, "Map", "bank.Account", "Schedule", "chat.Room", "bank.Account") as dev:
+    classes = "Map", "bank.Account", "Schedule", "Jobs", "chat.Room", "bank.Account"
+    with Dev(tmp_path, *classes) as dev:
         code = re.search(r"import concoord.*?\n\n", dev.output, re.DOTALL)[0]
-        assert re.findall(r"(\w+) = ", code) == ["db", "map", "account", "schedule", "room"]
+        assert re.findall(r"(\w+) = ", code) == ["db", "map", "account", "schedule", "jobs", "room"]
         code += "assert (account.answer(), room.answer()) == (1, 2)"
         command = [sys.executable, "-c", code]
         subprocess.run(command, cwd=tmp_path, check=True, stdout=subprocess.DEVNULL)

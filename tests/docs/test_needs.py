@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 # One test for each program, and for each helper that calls `require`.
 NEEDS = {
-    "cli/test_access.py::test_user_who_takes_the_name_of_the_socket_gets_no_data": (
+    "cli/test_access.py::test_folder_of_another_user_is_not_used_for_sockets": (
         "sudo, tcpdump, dig"
     ),
     "http/test_console.py::test_console_shows_holder_waiter_load_and_lag": "chromium",

@@ -8,6 +8,7 @@ use concoord::{Interface, Method};
 use concoord_auth::Token;
 use concoord_core::builtin::counter;
 
+use concoord_protocol::classes::READY_MADE;
 use concoord_protocol::operation::Operation;
 
 use super::dev_cluster::DevCluster;
@@ -89,8 +90,11 @@ fn example_call(variable: &str, interface: &Interface) -> String {
     let mut methods = interface.methods.iter().filter(needs_no_arguments);
     match methods.find(|method| method.read_only) {
         _ if interface.class == counter::CLASS => format!("{variable}.increment_and_get()"),
-        Some(method) => format!("{variable}.{}()", method.name),
-        None => format!("help({variable})"),
+        // The proxy of a ready-made class has other methods than the class.
+        Some(method) if !READY_MADE.contains(&interface.class.as_str()) => {
+            format!("{variable}.{}()", method.name)
+        }
+        _ => format!("help({variable})"),
     }
 }
 
