@@ -202,7 +202,8 @@ def test_clock_shows_that_two_replicas_have_drifted_apart(tmp_path):
     fast_clock = (
         "env",
         f"LD_PRELOAD={library}",
-        "FAKETIME=+0 x1.2",
+        # A clock that is half a second ahead when its replica joins is ignored instead.
+        "FAKETIME=+0 x1.04",
         "FAKETIME_DONT_FAKE_MONOTONIC=1",
     )
     with Hosts(tmp_path / "hosts", size=2, interval=None) as hosts:

@@ -282,16 +282,17 @@ def test_replicas_that_swap_ip_addresses_recover_from_outdated_names(pods: Pods)
 
 
 @pytest.mark.long
-def test_majority_founds_a_cluster_although_the_first_host_accepts_no_connections(
-    pods: Pods,
-) -> None:
+def test_cluster_is_founded_as_soon_as_the_first_host_accepts_connections(pods: Pods) -> None:
     for pod in "abc":
         pods.create(pod)
     rule = "chain input { type filter hook input priority 0; tcp dport 14000 drop; }"
     pods.machine.run("root", "ip netns exec a nft -f -", stdin=f"table ip firewall {{ {rule}\n}}\n")
     for pod in "abc":
-        pods.start(pod, f"{REPLICA} -b a,b,c")
-    pods.wait_until_ready(*"bc")
+        pods.start(pod, f"{REPLICA} -b a,b,c 2>log")
+    until(lambda: "does not answer" in pods.machine.run("ann", "cat b/log || true"))
+    assert "NEW CLUSTER" not in pods.machine.run("ann", "cat [abc]/log")
+    pods.machine.run("root", "ip netns exec a nft delete table ip firewall")
+    pods.wait_until_ready(*"abc")
 
 
 def test_replica_starts_no_empty_cluster_because_its_port_is_in_use(pods: Pods) -> None:
