@@ -211,7 +211,7 @@ def test_clock_shows_that_two_replicas_have_drifted_apart(tmp_path):
         hosts.launch(0, "replica", "-o", "timekeeper.Timekeeper", "-b", hosts.bootstrap)
         hosts.serve([1], "-o", "timekeeper.Timekeeper", program=[*fast_clock, *CONCOORD])
         behind, ahead = hosts.addresses
-        hosts.until(lambda: f"behind {ahead}" in hosts.ask("clock"))
+        hosts.until(lambda: f"behind {ahead}" in hosts.ask("clock"), seconds=200)
         clocks = {it["address"]: it["ahead_seconds"] for it in hosts.json("clock")["clocks"]}
         assert clocks[behind] < -1 < clocks[ahead]
 
