@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import console_sales
 import pytest
 from console_sales import Box, Customer, Order
+from support import firefox
 from support.browser import PHONE_WIDTH, console_link, object_address
 from support.waiting import until
 
@@ -14,8 +15,6 @@ from concoord.exception import FatalJobError
 from concoord.proxy import Jobs
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
-
-firefox = pytest.importorskip("support.firefox", reason="needs the package websockets")
 
 
 @pytest.fixture(scope="module")

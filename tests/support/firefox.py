@@ -5,7 +5,7 @@ import itertools
 import json
 import subprocess
 
-from websockets.sync.client import connect
+import pytest
 
 from support.needs import require
 from support.servers import accepts, reserved_port, running
@@ -19,6 +19,8 @@ ESCAPE = "\ue00c"
 def firefox(profile):
     """Yield a tab, whose pages must log no error. `profile` is an empty folder."""
     require("firefox-esr")
+    # Only `make test-long` installs it, but `make test` also imports this module.
+    connect = pytest.importorskip("websockets.sync.client", reason="needs websockets").connect
     with reserved_port() as port:
         command = ["firefox-esr", "--headless", "--profile", profile]
         command += ["--remote-debugging-port", str(port)]
