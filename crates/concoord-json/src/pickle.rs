@@ -4,7 +4,7 @@ mod class_forms;
 mod declarations;
 mod tree;
 
-pub use concoord_pickle::{Id, Pickle};
+pub use concoord_pickle::{Id, Pickle, patched};
 
 pub use self::class_forms::ClassForms;
 pub use self::declarations::{CLASS_VALUE, COMPUTED_DEFAULT, Declared};

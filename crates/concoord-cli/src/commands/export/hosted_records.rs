@@ -7,7 +7,7 @@ use std::io;
 
 use concoord::{ObjectName, Value};
 use concoord_core::saved_objects::Records;
-use concoord_json::pickle::{Id, Pickle, Tree};
+use concoord_json::pickle::{Id, Pickle, Tree, patched};
 use concoord_protocol::item_key::{ITEM_KEY, ItemKey};
 use concoord_protocol::message::WALL_CLOCK;
 
@@ -42,6 +42,7 @@ fn objects(
         let name = String::from_utf8_lossy(key.get(1..).unwrap_or_default()).into();
         let name = ObjectName { class: class.into(), name };
         let unreadable = |error| ExportError::Read(io::Error::other(format!("{name}: {error}")));
+        let value = patched::whole(&value).map_err(unreadable)?;
         let pickle = Pickle::read(&value).map_err(unreadable)?;
         let [state, waits, ..] = *pickle.items(pickle.root()) else { return Err(unknown_form()) };
         object(&pickle, &name, state, timers_in(&pickle, waits), lines)?;
