@@ -27,6 +27,7 @@ __all__ = [
     "Definitions",
     "Gather",
     "KeptParts",
+    "Linker",
     "LocalDriver",
     "LocalObject",
     "LoopCalls",
@@ -37,6 +38,7 @@ __all__ = [
     "RecordRange",
     "Running",
     "SentCalls",
+    "Shadow",
     "StoredItems",
     "UnsentCalls",
     "Worker",
@@ -64,6 +66,7 @@ __all__ = [
     "plain_json",
     "run",
     "sort_key",
+    "whole_pickle",
     "without_folder_addresses",
 ]
 
@@ -360,6 +363,32 @@ class PlainPickles:
     def copy_mutable_parts(self, value: object) -> Any: ...
 
 @final
+class Linker:
+    """Tells `pickle` which values in an opaque value are stored apart from it."""
+
+    def persistent_id(self, value: object) -> int | None: ...
+
+@final
+class Shadow:
+    """Finds, saves and undoes the changes of the values `roots`, whose record is their tuple."""
+
+    def __new__(cls, host: object, shadow_host: object, roots: Sequence[object]) -> Shadow: ...
+    def savepoint(self, roots: Sequence[object]) -> int:
+        """Note the present state. The result is valid until the next save, or an earlier undo."""
+
+    def undo(self, savepoint: int | None = None) -> list[Any]:
+        """Return to a savepoint, by default to the last save, and return the roots of then."""
+
+    def save(self, roots: Sequence[object]) -> tuple[bool, bytes]:
+        """Return `True` and a whole record, or `False` and the bytes to append to the last one."""
+
+    def rewrite(self) -> bytes:
+        """Return a new record of the saved state, without the values that patches have replaced."""
+
+def whole_pickle(record: bytes) -> bytes:
+    """Return the pickle of a record, which may have patches."""
+
+@final
 class PickleSpool:
     """Collects a pickle. A large one is kept in the data folder."""
 
@@ -411,7 +440,7 @@ class Running:
         """Return the number for a new timer. `last` is the highest one of the object."""
     def check_method(self, method: str, must_exist: bool) -> None:
         """Report a method of a timer that its object lacks."""
-    def run_atomic(self, method: Any, function: Any, args: Any, kwargs: Any) -> Any:
+    def run_atomic(self, method: Any, keep_on: Any, function: Any, args: Any, kwargs: Any) -> Any:
         """Call the `function` behind an atomic `method`, and undo its effects if it fails."""
     def check_get(self, cls: type, name: str) -> None: ...
     def call(self, cls: type, name: str, method: str, args: Any, kwargs: Any) -> Any: ...

@@ -20,6 +20,7 @@ use crate::base::classes::Key;
 use crate::calls::client_call::ClientCall;
 use crate::calls::functions::Running;
 use crate::calls::transactions;
+use crate::objects::changes::{self, Switch};
 use crate::objects::records::Records;
 use crate::objects::saver::{Saver, Unsaved};
 use crate::objects::table::Objects;
@@ -49,7 +50,7 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    /// Creates a driver that continues with the objects in the store.
+    /// Creates a driver that continues with the objects in `records`.
     pub(crate) fn open(
         py: Python<'_>,
         host: Host,
@@ -154,7 +155,11 @@ impl Driver {
         if self.runner.rules().isolates_timers && self.objects().headers().has_overdue() {
             step.add_timers_left();
         }
-        step.end(reply)
+        step.end(reply)?;
+        if Switch::is_on() {
+            changes::end_step(py, self.objects())?;
+        }
+        Ok(())
     }
 
     pub(crate) fn begin_reads(
@@ -193,12 +198,28 @@ impl Driver {
 
     pub(crate) fn end_request(&self, py: Python<'_>) -> PyResult<()> {
         self.runner.notes().set_wanted(false);
+        if Switch::is_on() {
+            changes::end_batch(py, self.objects())?;
+        }
         self.runner.host().end_request(py)
+    }
+
+    /// Returns a driver that has only the records of this one, and the time. Tests use it to show
+    /// that a driver keeps nothing else between two requests.
+    pub(crate) fn successor(&self, py: Python<'_>) -> PyResult<Self> {
+        let Self { runner, .. } = self;
+        let host = Host(runner.host().0.clone_ref(py));
+        let (records, activity) = runner.objects().surroundings();
+        let next = Self::open(py, host, records, activity)?;
+        next.set_rules(runner.rules());
+        next.runner.context().set_times(self.clock_ms(), runner.context().time_ms());
+        Ok(next)
     }
 
     /// Begins a checkpoint by saving the changed objects: see [`Saver::begin`].
     pub(crate) fn save(&self, py: Python<'_>, saver: &mut Saver) -> PyResult<Result<(), Unsaved>> {
         let runner = &self.runner;
+        runner.objects().records().apply_patches();
         saver.begin(py, runner.objects(), runner.activity(), runner.rules(), self.clock_ms())
     }
 

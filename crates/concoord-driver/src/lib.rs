@@ -64,6 +64,7 @@ mod operations;
 mod pickling;
 mod python;
 mod runner;
+mod shadow;
 mod upgrade;
 mod worker;
 
@@ -82,8 +83,11 @@ pub fn add_to(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<pickling::pickles::PickleSpool>()?;
     module.add_class::<pickling::plain::PlainPickles>()?;
     module.add_class::<runner::KeptParts>()?;
+    module.add_class::<shadow::exposed::ExposedShadow>()?;
+    module.add_class::<shadow::opaque::Linker>()?;
     module.add_class::<upgrade::definitions::Definitions>()?;
     module.add_class::<worker::Worker>()?;
+    module.add_function(wrap_pyfunction!(shadow::exposed::whole_pickle, module)?)?;
     module.add_function(wrap_pyfunction!(formats::sort_key::joined, module)?)?;
     module.add_function(wrap_pyfunction!(formats::sort_key::sort_key, module)?)?;
     module.add("FIRST_TIMER_NUMBER", objects::table::FIRST_TIMER_NUMBER)

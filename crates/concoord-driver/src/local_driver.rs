@@ -19,8 +19,10 @@ use pyo3::types::PyBool;
 
 use crate::calls::functions::Running;
 use crate::driver::{Driver, Entry};
+use crate::objects::changes::Switch;
 use crate::objects::references;
 use crate::operations::queries;
+use crate::python::cells::Exclusive;
 use crate::python::codec::{Codec, Failure};
 use crate::python::errors::exception;
 use crate::python::host::{Any, Host, Rules, python_class};
@@ -128,7 +130,7 @@ impl Codec for LocalStep {
 
 #[pyclass(frozen, module = "concoord._concoord")]
 pub(crate) struct LocalDriver {
-    driver: Driver,
+    driver: Exclusive<Arc<Driver>>,
 }
 
 #[pymethods]
@@ -137,29 +139,36 @@ impl LocalDriver {
     fn new(py: Python<'_>, host: Host, rules: Rules) -> PyResult<Self> {
         let driver = Driver::open(py, host, Arc::default(), Arc::default())?;
         driver.set_rules(rules);
-        Ok(Self { driver })
+        Ok(Self { driver: Exclusive::new(Arc::new(driver)) })
     }
 
-    fn running(&self) -> Running {
-        self.driver.running()
+    fn running(&self, py: Python<'_>) -> PyResult<Running> {
+        // `LocalObjects` asks before each step. A method that calls it must keep its driver.
+        if Switch::get() == Switch::Forgetting && self.driver().objects().frames().count() == 0 {
+            let next = Arc::new(self.driver().successor(py)?);
+            self.driver.with(|driver| std::mem::replace(driver, next));
+        }
+        Ok(self.driver().running())
     }
 
     fn exists(&self, key: Key) -> PyResult<bool> {
-        let objects = self.driver.objects();
+        let driver = self.driver();
+        let objects = driver.objects();
         Ok(objects.exists(&objects.classes().key(&key.into())?))
     }
 
     fn has_cascade(&self, key: Key) -> PyResult<bool> {
-        let objects = self.driver.objects();
+        let driver = self.driver();
+        let objects = driver.objects();
         Ok(references::has_cascade(objects, &objects.classes().key(&key.into())?))
     }
 
     fn names(&self, class_name: &str, prefix: &str, after: Option<&str>) -> Vec<String> {
-        queries::names(self.driver.objects(), class_name, prefix, after, usize::MAX)
+        queries::names(self.driver().objects(), class_name, prefix, after, usize::MAX)
     }
 
     fn wake_at(&self, py: Python<'_>) -> PyResult<Option<u64>> {
-        self.driver.wake_at(py)
+        self.driver().wake_at(py)
     }
 
     fn wake(&self, step: &Any<'_>) -> PyResult<bool> {
@@ -176,7 +185,7 @@ impl LocalDriver {
 
     fn read(&self, step: &Any<'_>, call: Call) -> PyResult<bool> {
         let read = step.extract::<Request>()?.step(call);
-        let outcome = self.driver.read(step.py(), &step.extract::<LocalStep>()?, &read)?;
+        let outcome = self.driver().read(step.py(), &step.extract::<LocalStep>()?, &read)?;
         Ok(matches!(outcome, Outcome::Returned(_)))
     }
 
@@ -189,6 +198,10 @@ impl LocalDriver {
 }
 
 impl LocalDriver {
+    fn driver(&self) -> Arc<Driver> {
+        self.driver.with(|driver| Arc::clone(driver))
+    }
+
     /// Runs a step as if it were a log entry of its own. Returns whether the step has succeeded.
     fn apply(&self, local: &Any<'_>, step: impl FnOnce(&Request) -> HostedStep) -> PyResult<bool> {
         let py = local.py();
@@ -199,9 +212,9 @@ impl LocalDriver {
             HostedCall { number, first_token: number, wants_notes: false, step: step(&request) };
         let entry = Entry { index: number, time_ms: 0, clock_ms: request.clock_ms };
         let mut progress = Vec::new();
-        self.driver.begin_entry(py, entry, std::slice::from_ref(&call))?;
-        self.driver.apply(py, &local, &call, &mut progress)?;
-        self.driver.end_request(py)?;
+        self.driver().begin_entry(py, entry, std::slice::from_ref(&call))?;
+        self.driver().apply(py, &local, &call, &mut progress)?;
+        self.driver().end_request(py)?;
         for each in &progress {
             if let StepProgress::Emitted(_, event) = each {
                 local.emitted(py, &event.object.class, &event.object.name, &event.value)?;

@@ -8,6 +8,7 @@
 
 mod backlog;
 mod changed;
+pub(crate) mod changes;
 mod condition_cache;
 pub(crate) mod freeing;
 pub(crate) mod headers;
@@ -19,7 +20,7 @@ pub(crate) mod keys;
 pub(crate) mod mappings;
 mod named_objects;
 pub(crate) mod names;
-mod object_records;
+pub(crate) mod object_records;
 pub(crate) mod pairs;
 pub(crate) mod patch;
 mod record_cache;

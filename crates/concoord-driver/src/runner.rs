@@ -9,6 +9,7 @@
 //! take `&self`, and each part keeps its state in [cells](crate::python::cells), which are never
 //! locked while such code runs.
 
+pub(crate) mod all_or_nothing;
 mod before_image;
 mod context;
 pub(crate) mod duties;
@@ -34,6 +35,7 @@ use concoord_protocol::call::{Guard, Refusal};
 use pyo3::prelude::*;
 use pyo3::types::PySet;
 
+use self::all_or_nothing::Ending;
 pub(crate) use self::before_image::KeptParts;
 use self::context::Context;
 use self::duties::{Block, Duties, Events, History, Kind, Limit, Loading, Nesting, Removals};
@@ -49,6 +51,7 @@ use crate::base::activity::Activity;
 use crate::base::classes::Key;
 use crate::base::frames::{Entrance, Frame, Frames, Mode};
 use crate::base::object::Object;
+use crate::objects::changes::Switch;
 use crate::objects::records::Records;
 use crate::objects::references::{self, Ancestry, OnRemove};
 use crate::objects::table::Objects;
@@ -93,7 +96,7 @@ impl Runner {
         let earlier_events = self.outbox.count();
         let arguments = std::mem::replace(&mut unit.arguments, Arguments::none(py));
 
-        let mut result = self.prepare(py, duties, &unit).and_then(|mode| {
+        let enter = |mode| {
             self.entrance.enter(unit.frame(mode, duties.passes_command), |frame| {
                 let mut output = code(frame, arguments).map_err(Into::into)?;
                 if let Some(value) = output.value() {
@@ -107,10 +110,17 @@ impl Runner {
                 }
                 Ok(output)
             })
-        });
+        };
+        let (mut result, ending) = match self.prepare(py, duties, &unit) {
+            Ok(Mode::Change(object)) if duties.is_atomic && Switch::is_on() => {
+                self.enter_atomically(py, &unit, &object, enter)
+            }
+            prepared => (prepared.and_then(enter), None),
+        };
+        let is_kept = ending == Some(Ending::Kept);
 
         self.end_history(py, duties, &mut result);
-        self.end_events(duties, earlier_events, result.is_ok());
+        self.end_events(duties, earlier_events, result.is_ok() || is_kept);
         if let Err(Failure::Raised(error)) = result {
             result = self.recover(py, duties, &mut unit, error).map_err(Failure::Raised);
         }
@@ -118,6 +128,33 @@ impl Runner {
         self.end_limit(duties);
         left?;
         result
+    }
+
+    /// Calls `enter`, which runs a unit that may change `object`, as [`all_or_nothing`].
+    fn enter_atomically<'py, T: Output<'py>>(
+        &self,
+        py: Python<'py>,
+        unit: &Unit<'_, 'py, T>,
+        object: &Arc<Object>,
+        enter: impl FnOnce(Mode) -> Result<T, Failure>,
+    ) -> (Result<T, Failure>, Option<Ending>) {
+        let code = || {
+            if !object.is_unloadable() {
+                self.take_image(py, object)?;
+            }
+            match enter(Mode::Change(Arc::clone(object))) {
+                Err(Failure::Raised(error)) => Err(error),
+                other => Ok(other),
+            }
+        };
+        let has_failed = |it: &Result<T, Failure>| !it.as_ref().is_ok_and(|it| !it.is_failure());
+        let is_clients_call = matches!(unit.cause, Cause::Client { .. });
+        let (result, ending) = all_or_nothing::run(py, self, is_clients_call, code, has_failed);
+        if is_clients_call && ending == Ending::Kept && self.savepoints.count() == 0 {
+            // The step would drop the events of a call that has raised.
+            self.outbox.end(true);
+        }
+        (result.unwrap_or_else(|error| Err(error.into())), Some(ending))
     }
 
     /// Checks whether a unit may begin at all: its method may be blocked, or the unit may exceed
@@ -217,7 +254,7 @@ impl Runner {
             return Err(over_quota(py, &key.name));
         }
         let object = self.change(py, key)?;
-        if duties.loading == Loading::WithImage {
+        if duties.loading == Loading::WithImage && !Switch::is_on() {
             self.take_image(py, &object)?;
         }
         Ok(object)

@@ -43,6 +43,7 @@ from concoord._host.runtime.determinism import Apart, draws
 from concoord._host.state import headers, inspection, layouts, mappings, undo
 from concoord._host.state.records import Adopted, Unstored
 from concoord._host.state.serializer import describe
+from concoord._host.state.shadows import ShadowHost
 from concoord._host.waits import (
     Client,
     Command,
@@ -118,6 +119,9 @@ class Host:
     mark_partly_run = staticmethod(partly_run.marked)
     mark_if_own = staticmethod(partly_run.marked_if_own)
 
+    shadow_host = ShadowHost
+    begin_freezing = staticmethod(frozen.begin_atomic)
+    thaw = staticmethod(frozen.end_atomic)
     attributes_of = staticmethod(layouts.attributes_of)
     refill = staticmethod(layouts.refill)
     dump_opaque = staticmethod(undo.dump_opaque)

@@ -17,6 +17,7 @@ use crate::base::classes::Key;
 use crate::base::frames::{Frame, Mode};
 use crate::base::object::{Object, TimerArguments};
 use crate::calls::{method_ends, methods};
+use crate::objects::changes::Switch;
 use crate::objects::set_aside::FailedLoad;
 use crate::pickling::parts::is_scalar;
 use crate::python::codec::Failure;
@@ -198,7 +199,7 @@ impl<'py> TimerCall<'_, 'py> {
             let Timer { args, kwargs, .. } = &self.timer;
             self.object.set_timer_arguments(TimerArguments {
                 list: PyList::new(self.py, [args.as_any(), kwargs.as_any()])?,
-                depth: usize::from(self.is_wholly_atomic()?),
+                depth: usize::from(!Switch::is_on() && self.is_wholly_atomic()?),
             });
         }
         Ok(())
@@ -223,7 +224,7 @@ impl<'py> TimerCall<'_, 'py> {
         let restored = self.restored_timer()?;
         if is_from_block(py, error)
             && let Some(timer) = &restored
-            && self.is_wholly_atomic()?
+            && (Switch::is_on() || self.is_wholly_atomic()?)
         {
             // The method was undone completely, so it is safe to run it again later.
             self.postpone(timer.clone())?;

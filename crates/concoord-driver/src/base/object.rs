@@ -13,7 +13,8 @@ use crate::formats::contents::Contents;
 use crate::formats::extra_records::ExtraRecords;
 use crate::python::cells::{Exclusive, Slot};
 use crate::python::errors::ObjectCrashedError;
-use crate::python::host::{Any, ObjectWaits};
+use crate::python::host::{Any, ObjectWaits, ShadowHost};
+use crate::shadow::Shadow;
 
 pub(crate) struct Object {
     pub(crate) key: Key,
@@ -51,6 +52,28 @@ struct State {
     session_keys: BTreeSet<Vec<u8>>,
     /// If the object can't be loaded: the error message that its calls get.
     load_failure: String,
+    tracking: Tracking,
+}
+
+/// What `objects::changes` knows about an object.
+#[derive(Default)]
+pub(crate) struct Tracking {
+    /// It is missing until the object is first used, and while code works with it.
+    pub(crate) shadow: Option<Box<Tracked>>,
+    /// The version in the object's record.
+    pub(crate) version: u64,
+    pub(crate) has_opaque: bool,
+    /// Whether the object surely equals its record, so that a savepoint needs no scan.
+    pub(crate) is_untouched: bool,
+    /// Whether the running step has saved the object, and not changed it again.
+    pub(crate) is_saved: bool,
+    /// Whether a read has run since the last save, and may have left a change unnoticed.
+    pub(crate) may_be_changed_by_reads: bool,
+}
+
+pub(crate) struct Tracked {
+    pub(crate) shadow: Shadow,
+    pub(crate) host: ShadowHost,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -195,6 +218,10 @@ impl Object {
         code: impl FnOnce(&mut ExtraRecords) -> T + Send,
     ) -> T {
         self.state.with(|state| code(&mut state.extra_records))
+    }
+
+    pub(crate) fn with_tracking<T>(&self, code: impl FnOnce(&mut Tracking) -> T + Send) -> T {
+        self.state.with(|state| code(&mut state.tracking))
     }
 
     pub(crate) fn set_migration(&self, number: u64) {

@@ -1,21 +1,29 @@
 //! Runs a method that has the decorator `concoord.atomic`. The method is not a unit of its own: it
 //! runs in the frame of the unit that has called it.
 
+use std::sync::Arc;
+
 use concoord_convert::value::encode_with_errors;
 use concoord_protocol::limits::RESULT_BYTES_MAX;
 use pyo3::prelude::*;
+use pyo3::types::PyTuple;
 
 use super::{method_ends, methods};
 use crate::base::frames::{Frame, Mode};
+use crate::base::object::Object;
+use crate::objects::changes::Switch;
 use crate::python::errors::{Signal, TooLargeError, runtime_error};
-use crate::python::host::Any;
+use crate::python::host::{Any, Atomicity};
 use crate::python::stack;
+use crate::runner::savepoints::Owner;
 use crate::runner::{Runner, undo, unused_items};
 
-/// Calls `function`, the body of the atomic `method`, and undoes its effects if it fails.
+/// Calls `function`, the body of the atomic `method`, and undoes its effects if it fails with an
+/// exception that is of no class in `keep_on`.
 pub(super) fn run<'py>(
     runner: &Runner,
     method: &Any<'py>,
+    keep_on: &Bound<'py, PyTuple>,
     function: impl FnOnce() -> PyResult<Any<'py>>,
 ) -> PyResult<Any<'py>> {
     let py = method.py();
@@ -26,6 +34,9 @@ pub(super) fn run<'py>(
     stack::check(py, runner.host())?;
     let is_for_client = runner.savepoints().depth() == 0 && is_called_by_client(&frame, method);
     let atomicity = frame.begin_atomic();
+    if Switch::is_on() {
+        return run_in_call(runner, object, atomicity, keep_on, function);
+    }
     unused_items::put_away(py, runner, &object.key)?;
     let result = undo::on_signal(py, runner, Signal::Failure, object, || {
         let result = function().and_then(|value| match object.instance(py) {
@@ -53,6 +64,34 @@ pub(super) fn run<'py>(
     // even if an outer decorator raises later.
     if matches!(frame.mode, Mode::Change(_)) && !Signal::Failure.is_in(py, &result) {
         runner.savepoints().take_tentative(&frame.key);
+    }
+    result
+}
+
+/// Runs an atomic method within a unit that is all or nothing itself.
+fn run_in_call<'py>(
+    runner: &Runner,
+    object: &Arc<Object>,
+    atomicity: Atomicity,
+    keep_on: &Bound<'py, PyTuple>,
+    function: impl FnOnce() -> PyResult<Any<'py>>,
+) -> PyResult<Any<'py>> {
+    let py = keep_on.py();
+    let is_kept = |error: &PyErr| error.is_instance(py, keep_on);
+    let result = if atomicity == Atomicity::Whole {
+        function()
+    } else {
+        unused_items::put_away(py, runner, &object.key)?;
+        let code = || undo::prepare(py, runner, object).and_then(|()| function());
+        undo::with_savepoint(py, runner, Owner::Method, code, |result| {
+            Signal::Failure.is_in(py, result) && !result.as_ref().is_err_and(is_kept)
+        })
+    };
+    if let Err(error) = &result
+        && atomicity != Atomicity::Plain
+        && is_kept(error)
+    {
+        runner.savepoints().keep(error.value(py).clone().into_any().unbind());
     }
     result
 }

@@ -116,11 +116,12 @@ impl Running {
     fn run_atomic<'py>(
         &self,
         method: &Any<'py>,
+        keep_on: &Bound<'py, PyTuple>,
         function: &Any<'py>,
         args: &Bound<'py, PyTuple>,
         kwargs: &Bound<'py, PyDict>,
     ) -> PyResult<Any<'py>> {
-        atomic::run(&self.runner, method, || function.call(args, Some(kwargs)))
+        atomic::run(&self.runner, method, keep_on, || function.call(args, Some(kwargs)))
     }
 
     fn check_get<'py>(&self, cls: &Any<'py>, name: &Any<'py>) -> PyResult<()> {

@@ -17,6 +17,7 @@ use super::{method_ends, methods};
 use crate::base::classes::{CANCELLED_HOOK, Class, Key, Method, REMOVING_HOOK};
 use crate::base::frames::{Frame, Mode};
 use crate::base::object::Object;
+use crate::objects::changes::Switch;
 use crate::objects::references;
 use crate::objects::set_aside::ParkedCall;
 use crate::python::errors::{Signal, runtime_error};
@@ -226,7 +227,8 @@ fn call_changing<'py>(
     };
     // An inner call can't wait. But a method that tries to wait has already put its caller into a
     // queue, so that change must be undone.
-    let may_wait = matches!(callee, Callee::Method(method) if method.wants_command);
+    let may_wait =
+        matches!(callee, Callee::Method(method) if method.wants_command) && !Switch::is_on();
     let result = method_ends::run(py, runner, frame, callee.atomicity(), || {
         if may_wait { undo::on_signal(py, runner, Signal::Park, object, call) } else { call() }
     });
@@ -286,7 +288,9 @@ fn calling_frame(runner: &Runner) -> PyResult<Arc<Frame>> {
     if let Some(frame) = runner.frames().top() {
         match frame.mode {
             Mode::Read => return Ok(frame),
-            Mode::Change(_) if runner.savepoints().is_in_atomic_method() => return Ok(frame),
+            Mode::Change(_) if runner.savepoints().is_in_atomic_method() => {
+                return Ok(frame);
+            }
             Mode::Construct(_) => {
                 return runtime_error(
                     "a constructor can't use other objects: store the name, and get it in a method",

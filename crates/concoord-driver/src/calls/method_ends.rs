@@ -15,6 +15,7 @@ use crate::base::classes::Index;
 use crate::base::frames::Frame;
 use crate::base::object::Object;
 use crate::collections::items::write_back;
+use crate::objects::changes::Switch;
 use crate::objects::index_entries::{self, Finding};
 use crate::objects::references;
 use crate::python::errors::{RefusedError, Signal};
@@ -34,7 +35,28 @@ pub(crate) fn run<T>(
     atomicity: Atomicity,
     code: impl FnOnce() -> PyResult<T>,
 ) -> PyResult<T> {
+    let result = run_and_write(py, runner, frame, atomicity, code);
+    // An exception from `keep_on` counts only if nothing has replaced it on its way here.
+    if Switch::is_on()
+        && let Some(kept) = runner.savepoints().take_kept()
+        && result.as_ref().is_err_and(|error| error.value(py).is(&kept))
+    {
+        runner.savepoints().keep(kept);
+    }
+    result
+}
+
+fn run_and_write<T>(
+    py: Python<'_>,
+    runner: &Runner,
+    frame: &Frame,
+    atomicity: Atomicity,
+    code: impl FnOnce() -> PyResult<T>,
+) -> PyResult<T> {
     if !runner.frames().is_outermost(frame) {
+        if Switch::is_on() {
+            frame.begin_method(atomicity);
+        }
         return code();
     }
     frame.begin_method(atomicity);
@@ -42,6 +64,18 @@ pub(crate) fn run<T>(
     object.check_loaded()?;
     if frame.key.class.indexes.is_empty() {
         return save_items(py, runner, object, code());
+    }
+    let judge = |index: &Index, finding| judge(py, runner, index, finding);
+    if Switch::is_on() {
+        let result = save_items(py, runner, object, code());
+        if runner.removals().contains(&frame.key) || is_undone(py, runner, &result) {
+            return result;
+        }
+        // The savepoint of the unit undoes the method if an index refuses a key.
+        return match index_entries::update(py, runner.objects(), object, judge) {
+            Ok(()) => result,
+            Err(error) => Err(in_place_of(py, result, error)),
+        };
     }
     let is_refused = Cell::new(false);
     let with_indexes = || {
@@ -56,7 +90,6 @@ pub(crate) fn run<T>(
         if runner.removals().contains(&frame.key) {
             return result;
         }
-        let judge = |index: &Index, finding| judge(py, runner, index, finding);
         let Err(error) = index_entries::update(py, runner.objects(), object, judge) else {
             return result;
         };
@@ -77,6 +110,11 @@ pub(crate) fn run<T>(
         index_entries::follow_copy(runner.objects(), object, &instance)?;
     }
     result
+}
+
+/// Whether a method has failed, so that its unit will be undone anyway.
+fn is_undone<T>(py: Python<'_>, runner: &Runner, result: &PyResult<T>) -> bool {
+    Signal::Failure.is_in(py, result) && !runner.savepoints().has_kept()
 }
 
 fn judge(py: Python<'_>, runner: &Runner, index: &Index, finding: Finding) -> PyResult<()> {

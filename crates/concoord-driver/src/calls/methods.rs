@@ -14,6 +14,7 @@ use super::method_ends;
 use crate::base::classes::{Key, Method, REMOVING_HOOK};
 use crate::base::frames::{Frame, Mode};
 use crate::base::object::Object;
+use crate::objects::changes::{self, Switch};
 use crate::objects::references;
 use crate::pickling::parts::is_scalar;
 use crate::python::errors::{NoSuchObjectError, RefusedError, Signal, exception, runtime_error};
@@ -37,8 +38,11 @@ pub(super) fn call<'py>(
     }
     frame.set_keeps_changes(method.atomicity != Atomicity::Whole);
     let bound = method.bind.bind(py).call1((instance, &frame.key.class.cls))?;
-    let result = arguments.pass_to(&bound)?;
-    deliverable(runner, frame, instance, result)
+    let call = || deliverable(runner, frame, instance, arguments.pass_to(&bound)?);
+    if Switch::is_on() && matches!(frame.mode, Mode::Read) {
+        return changes::read(py, runner.objects(), &frame.key, &method.name, call);
+    }
+    call()
 }
 
 /// Converts a method's result into what its caller gets, if the result is an iterator, a view, or
@@ -107,7 +111,7 @@ pub(super) fn create_and_call<'py>(
     if let Some(instance) = changed(frame).instance(py) {
         return call(runner, frame, &instance, method, arguments);
     }
-    if method.atomicity != Atomicity::Plain {
+    if method.atomicity != Atomicity::Plain && !Switch::is_on() {
         runner.savepoints().add_tentative(&frame.key);
     }
     let instance = create_default(py, runner, frame);

@@ -12,12 +12,13 @@ use pyo3::prelude::*;
 use super::client_call::ClientCall;
 use crate::base::classes::Key;
 use crate::base::frames::Mode;
+use crate::objects::changes::Switch;
 use crate::python::codec::Codec;
 use crate::runner::duties::Kind;
 use crate::runner::savepoints::Owner;
 use crate::runner::steps::{self, Seed};
 use crate::runner::unit::{Access, Reply};
-use crate::runner::{Runner, undo};
+use crate::runner::{Runner, all_or_nothing, undo};
 
 /// Runs a transaction, and undoes all its calls if one of them fails. The overdue timers of its
 /// objects, and their hooks for ended sessions, must have run already.
@@ -43,7 +44,13 @@ pub(crate) fn run(
         })
     };
     let has_failed = |outcome: &PyResult<_>| !matches!(outcome, Ok(Outcome::Returned(_)));
-    undo::with_savepoint(py, runner, Owner::Transaction, run_all, has_failed)
+    let undoable = || undo::with_savepoint(py, runner, Owner::Transaction, run_all, has_failed);
+    if !Switch::is_on() {
+        return undoable();
+    }
+    let has_failed = |outcome: &Outcome| !matches!(outcome, Outcome::Returned(_));
+    let (result, _) = all_or_nothing::run(py, runner, true, undoable, has_failed);
+    Ok(result.unwrap_or_else(|error| codec.failure(py, error.into())))
 }
 
 fn run_call(client_call: &ClientCall<'_, '_>, part: &HostedStep, kind: Kind) -> Reply {

@@ -129,11 +129,11 @@ impl Backlog {
         });
     }
 
-    pub(super) fn saved_early(&self, size_in_cache: usize, old_bytes: usize, bytes: usize) {
+    /// Notes that a changed object was saved before the checkpoint.
+    pub(super) fn remove(&self, size_in_cache: usize) {
         self.0.with(|State { counts, .. }| {
             counts.changed = counts.changed.saturating_sub(1);
             counts.changed_size = counts.changed_size.saturating_sub(size_in_cache);
-            counts.add_record(old_bytes, bytes);
         });
     }
 

@@ -141,6 +141,12 @@ impl Changed {
         })
     }
 
+    /// Ends a step that saves its own changes: removes and returns all changed objects.
+    pub(super) fn take_unsaved(&self) -> Vec<Arc<Object>> {
+        self.take_recent();
+        self.0.with(|state| state.all.drain(..).map(|(_, object)| object).collect())
+    }
+
     /// Begins a checkpoint: removes and returns all changed objects.
     pub(super) fn take_all(&self) -> impl Iterator<Item = Arc<Object>> + use<> {
         self.take_recent();

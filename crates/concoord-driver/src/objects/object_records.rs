@@ -2,7 +2,11 @@
 //! simple enough for `pickling::plain`. `_host/state/records.py` handles all other objects, and
 //! describes the format.
 
+use std::borrow::Cow;
+use std::io;
+
 use bytes::Bytes;
+use concoord_pickle::patched;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
@@ -19,6 +23,7 @@ pub(super) fn load<'py>(
     key: &Key,
     record: &Bytes,
 ) -> PyResult<Bound<'py, Contents>> {
+    let record = &whole(record)?;
     if let Some(loaded) = plain.load(py, record)?
         && let Ok(parts) = loaded.cast::<PyTuple>()
         && let Ok(instance) = parts.get_item(0)
@@ -35,6 +40,14 @@ pub(super) fn load<'py>(
         return Bound::new(py, contents);
     }
     key.class.format.load(py, &key.name, pickles::for_loading(py, record)?)
+}
+
+/// Returns the pickle of a record, which may have patches.
+pub(crate) fn whole(record: &Bytes) -> io::Result<Bytes> {
+    Ok(match patched::whole(record)? {
+        Cow::Borrowed(_) => record.clone(),
+        Cow::Owned(pickle) => pickle.into(),
+    })
 }
 
 /// Pickles an object whose state is data-only, which means that it loads without code of a user.

@@ -70,6 +70,9 @@ struct State {
     /// The objects that needed a separate request to the store, because they were neither cached
     /// nor read ahead.
     read_alone: Vec<RecordId>,
+    /// The patches that the overlay does not have yet, with the versions that they lead to. Adding
+    /// each one at once would copy its whole record.
+    patches: HashMap<(String, Bytes), (u64, Vec<u8>)>,
     /// How many savepoints are open.
     savepoints: usize,
     /// The changes of records since the outermost open savepoint began, with what each has
@@ -105,13 +108,14 @@ impl Records {
     }
 
     /// Discards the changes that the store does not have, and empties the caches.
-    pub(super) fn reset(&self) {
+    pub(crate) fn reset(&self) {
         self.0.with(|state| {
             state.overlay.reset();
             state.cache = RecordCache::new(state.limit);
             state.conditions.clear();
             state.fetched.clear();
             state.read_alone.clear();
+            state.patches.clear();
         });
     }
 
@@ -255,6 +259,22 @@ impl Records {
         self.0.with(|state| state.set(class, key, version, value));
     }
 
+    /// Appends a patch to a record. Savepoints don't undo this change.
+    pub(super) fn append(&self, class: &Class, key: Bytes, version: u64, patch: &[u8]) {
+        self.0.with(|state| {
+            state.cache.set(class.number, &key, None);
+            state.fetched.remove(&RecordId { class: class.number, key: key.clone() });
+            let pending = state.patches.entry((class.name.clone(), key)).or_default();
+            pending.0 = version;
+            pending.1.extend_from_slice(patch);
+        });
+    }
+
+    /// Adds the appended patches to their records. Call this before a checkpoint.
+    pub(crate) fn apply_patches(&self) {
+        self.0.with(State::apply_patches);
+    }
+
     /// Writes a record, or deletes it if `value` is `None`. An open savepoint can undo this change.
     pub(super) fn change(
         &self,
@@ -352,17 +372,35 @@ impl State {
             conditions: ConditionCache::new(bytes_of(limit) / KEYS_DIVISOR),
             fetched: HashMap::default(),
             read_alone: Vec::new(),
+            patches: HashMap::default(),
             savepoints: 0,
             undo_log: Vec::new(),
         }
     }
 
     fn read(&mut self, class: &Class, keys: &[Bytes]) -> Vec<Option<Versioned>> {
+        let is_patched =
+            |key: &Bytes| self.patches.contains_key(&(class.name.clone(), key.clone()));
+        if !self.patches.is_empty() && keys.iter().any(is_patched) {
+            self.apply_patches();
+        }
         or_exit(self.overlay.get(&class.name, keys))
+    }
+
+    fn apply_patches(&mut self) {
+        for ((table, key), (version, patches)) in self.patches.drain() {
+            let old = or_exit(self.overlay.get(&table, std::slice::from_ref(&key))).pop().flatten();
+            let value =
+                [&*old.expect("a patch follows its record").value, &patches].concat().into();
+            self.overlay.set(&table, key, Some(Versioned { version, value }));
+        }
     }
 
     fn set(&mut self, class: &Class, key: Bytes, version: u64, value: Option<Bytes>) -> Replaced {
         let record = value.map(|value| Versioned { version, value });
+        if !self.patches.is_empty() {
+            self.patches.remove(&(class.name.clone(), key.clone()));
+        }
         if !self.fetched.is_empty() {
             self.fetched.remove(&RecordId { class: class.number, key: key.clone() });
         }

@@ -203,7 +203,8 @@ impl Saver {
             let old_bytes = object.size().bytes;
             if let Some(bytes) = save_data_only(py, objects, &object, EARLY_VALUES_MAX)? {
                 objects.changed().remove(&object.key);
-                objects.backlog().saved_early(size_in_cache, old_bytes, bytes);
+                objects.backlog().remove(size_in_cache);
+                objects.backlog().add_record(old_bytes, bytes);
             }
         }
         Ok(())
@@ -523,7 +524,7 @@ fn large_record(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<
 
 /// Writes two records for each class: its header, and the list of the types that its records
 /// contain.
-fn save_class_records(py: Python<'_>, objects: &Objects, rules: Rules) -> PyResult<()> {
+pub(super) fn save_class_records(py: Python<'_>, objects: &Objects, rules: Rules) -> PyResult<()> {
     let records = objects.records();
     for class in &objects.classes().as_loaded {
         objects.headers().save(py, objects.host(), class, records)?;
@@ -556,6 +557,8 @@ fn estimate_growth(py: Python<'_>, objects: &Objects) -> Option<usize> {
 
 fn write(objects: &Objects, object: &Object, record: Option<Bytes>) {
     let Key { class, name } = &object.key;
+    // The shadow describes the record that this one replaces.
+    drop(object.with_tracking(std::mem::take));
     objects.records().set(class, keys::object(name), object.version(), record);
 }
 
@@ -592,9 +595,15 @@ fn fatal_if_out_of_memory<T>(
     Ok(result)
 }
 
-fn failure(py: Python<'_>, objects: &Objects, object: &Object, error: &PyErr) -> Unsaved {
+/// Names the attribute that has made the saving of an object fail with `error`, if possible.
+pub(super) fn unpicklable_attribute(
+    py: Python<'_>,
+    objects: &Objects,
+    object: &Object,
+    error: &PyErr,
+) -> Option<String> {
     let key = &object.key;
-    let attribute = objects.frames().isolate(key, || {
+    objects.frames().isolate(key, || {
         // Don't search for the attribute that is too deeply nested. Each attempt to pickle it would
         // take as long as the failed one.
         if error.is_instance_of::<PyRecursionError>(py) {
@@ -602,7 +611,12 @@ fn failure(py: Python<'_>, objects: &Objects, object: &Object, error: &PyErr) ->
         }
         let contents = object.contents(py).ok()??;
         key.class.format.unpicklable_attribute(py, &key.name, &contents).ok()?
-    });
+    })
+}
+
+fn failure(py: Python<'_>, objects: &Objects, object: &Object, error: &PyErr) -> Unsaved {
+    let key = &object.key;
+    let attribute = unpicklable_attribute(py, objects, object, error);
     let place = attribute.as_ref().map(|it| format!(" (in {it})")).unwrap_or_default();
     let reason = describe(py, error);
     let mut text = format!("{} can't be pickled: {reason}{place}", key.described(py));

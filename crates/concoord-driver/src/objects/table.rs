@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use concoord_pickle::patched;
 use concoord_protocol::message::MethodCall;
 use concoord_store::KeyRange;
 use foldhash::HashSet;
@@ -14,6 +15,7 @@ use pyo3::prelude::*;
 
 use super::backlog::Backlog;
 use super::changed::Changed;
+use super::changes::{self, Switch};
 use super::headers::Headers;
 use super::instance_cache::InstanceCache;
 use super::named_objects::NamedObjects;
@@ -32,6 +34,7 @@ use crate::pickling::plain::Plain;
 use crate::python::cells::Exclusive;
 use crate::python::errors::{describe, exit_if_out_of_memory};
 use crate::python::host::{Host, Rules};
+use crate::shadow::Shapes;
 
 /// The marker that follows the pickle in the record of a large object, which a forked process
 /// saves. A pickle always ends with a dot, so the marker can't be mistaken for a part of it.
@@ -50,6 +53,7 @@ pub(crate) struct Objects {
     host: Host,
     classes: Classes,
     layouts: Layouts,
+    shapes: Shapes,
     frames: Arc<Frames>,
     activity: Arc<Activity>,
     records: Arc<Records>,
@@ -64,7 +68,7 @@ pub(crate) struct Objects {
 }
 
 impl Objects {
-    /// Creates a table that has the objects in the store, and none in memory.
+    /// Creates a table that has the objects in `records`, and none in memory.
     pub(crate) fn open(
         py: Python<'_>,
         host: Host,
@@ -72,11 +76,11 @@ impl Objects {
         frames: Arc<Frames>,
         activity: Arc<Activity>,
     ) -> PyResult<Self> {
-        records.reset();
         let classes = Classes::of(py, &host)?;
         let headers = Headers::load(py, &host, &classes, &records)?;
         Ok(Self {
             layouts: Layouts::default(),
+            shapes: Shapes::default(),
             wait_indexes: WaitIndexes::new(Arc::clone(&records)),
             changed: Changed::default(),
             cache: InstanceCache::new(records.cache_limit()),
@@ -102,6 +106,11 @@ impl Objects {
         Ok(())
     }
 
+    /// Returns what outlives the table: its records, and the mark that the replica watches.
+    pub(crate) fn surroundings(&self) -> (Arc<Records>, Arc<Activity>) {
+        (Arc::clone(&self.records), Arc::clone(&self.activity))
+    }
+
     pub(crate) const fn host(&self) -> &Host {
         &self.host
     }
@@ -120,6 +129,10 @@ impl Objects {
 
     pub(crate) const fn layouts(&self) -> &Layouts {
         &self.layouts
+    }
+
+    pub(super) const fn shapes(&self) -> &Shapes {
+        &self.shapes
     }
 
     pub(crate) const fn plain(&self) -> Plain<'_> {
@@ -280,7 +293,17 @@ impl Objects {
     /// Returns an object that the running step may change, and marks it as changed. If the object
     /// does not exist, the result has no instance.
     pub(crate) fn change(&self, py: Python<'_>, key: &Key) -> PyResult<Arc<Object>> {
+        let is_first = Switch::is_on() && self.changed.get(key).is_none();
         let object = self.keep_changed(py, key);
+        if Switch::is_on() {
+            object.with_tracking(|it| {
+                it.is_untouched = false;
+                it.is_saved = false;
+            });
+        }
+        if is_first {
+            changes::begin(py, self, &object)?;
+        }
         if !object.is_unloadable() {
             self.take_back(&object);
         }
@@ -492,11 +515,11 @@ impl Objects {
         }
     }
 
-    fn in_memory(&self, key: &Key) -> Option<Arc<Object>> {
+    pub(super) fn in_memory(&self, key: &Key) -> Option<Arc<Object>> {
         self.changed.get(key).or_else(|| self.cache.get(key))
     }
 
-    fn load(&self, py: Python<'_>, key: &Key) -> Arc<Object> {
+    pub(super) fn load(&self, py: Python<'_>, key: &Key) -> Arc<Object> {
         let object = Object::absent(key.clone());
         let Some(record) = self.records.get(&key.class, keys::object(&key.name)) else {
             return object;
@@ -516,7 +539,7 @@ impl Objects {
             let reason = format!("{} can't be loaded: {}", key.described(py), describe(py, &error));
             self.records.stop_replica(reason);
         }
-        let is_large = record.value.ends_with(LARGE);
+        let is_large = record.value.ends_with(LARGE) && !patched::is_patched(&record.value);
         object.set_version(record.version);
         object.set_size(RecordSize { bytes: record.value.len(), is_large });
         object

@@ -27,7 +27,7 @@ use super::headers::Headers;
 use super::keys::TYPES;
 use super::records::Records;
 use crate::base::classes::Class;
-use crate::pickling::parts::Parts;
+use crate::pickling::parts::{Layout, Parts};
 use crate::python::cells::Exclusive;
 
 /// Limits for a class's list of the types and timers that its records contain. Beyond these limits,
@@ -57,7 +57,11 @@ impl TypeLists {
     /// Notes that the records of `class` contain the types in a saved value, and the signatures of
     /// the value's timers.
     pub(super) fn add(&self, class: &Class, parts: &Parts, timers: &[String]) {
-        self.of(class, |list| list.add(parts, timers));
+        self.of(class, |list| list.add(parts.nodes().map(|node| &node.layout), timers));
+    }
+
+    pub(super) fn add_layouts(&self, class: &Class, layouts: &[Arc<Layout>], timers: &[String]) {
+        self.of(class, |list| list.add(layouts.iter(), timers));
     }
 
     pub(super) fn add_unknown(&self, class: &Class) {
@@ -131,15 +135,15 @@ impl TypeList {
         self.is_used = true;
     }
 
-    fn add(&mut self, parts: &Parts, timers: &[String]) {
+    fn add<'a>(&mut self, layouts: impl Iterator<Item = &'a Arc<Layout>>, timers: &[String]) {
         self.is_used = true;
         if self.lines.contains(UNKNOWN) {
             return;
         }
         let mut lines: Vec<_> = timers.iter().map(|timer| format!("timer {timer}")).collect();
-        for node in parts.nodes() {
-            if self.listed.insert(Arc::as_ptr(&node.layout).addr()) {
-                lines.push(format!("type {}", node.layout.name));
+        for layout in layouts {
+            if self.listed.insert(Arc::as_ptr(layout).addr()) {
+                lines.push(format!("type {}", layout.name));
             }
         }
         let is_unfit = lines.iter().any(|line| line.len() > LINE_BYTES_MAX || line.contains('\n'));

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use concoord_pickle::patched;
 use concoord_protocol::item_key::{self, ItemKey};
 use concoord_protocol::restore::Phase;
 use concoord_protocol::value::Arguments;
@@ -155,7 +156,8 @@ fn restore(
     // Do everything that may fail before changing the object. An undo is no alternative: it would
     // have to pickle the present state, which may be broken.
     references::check_creation(py, objects, key)?;
-    let saved = runner.frames().isolate(key, || key.class.format.load(py, &key.name, record))?;
+    let record = patched::whole(record)?;
+    let saved = runner.frames().isolate(key, || key.class.format.load(py, &key.name, &*record))?;
     let saved = saved.get();
     if runner.rules().restores_in_parts {
         index_entries::check_free(objects, object, saved.instance.bind(py))?;

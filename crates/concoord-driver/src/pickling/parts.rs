@@ -343,6 +343,6 @@ pub(crate) fn is_scalar(value: &Any<'_>) -> bool {
         || value.is_exact_instance_of::<PyBool>()
 }
 
-fn is_text(value: &Any<'_>) -> bool {
+pub(crate) fn is_text(value: &Any<'_>) -> bool {
     value.is_exact_instance_of::<PyString>() || value.is_exact_instance_of::<PyBytes>()
 }

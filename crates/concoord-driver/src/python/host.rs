@@ -14,7 +14,7 @@ use concoord_protocol::version::Version;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
-use pyo3::types::{PyDict, PyList, PySet, PyString, PyTuple};
+use pyo3::types::{PyBytes, PyDict, PyList, PySet, PyString, PyTuple};
 
 use crate::formats::contents::Contents;
 use crate::formats::sort_key::Clash;
@@ -101,6 +101,9 @@ python_class! {
 
         fn layout(value: &Any<'py>) -> Any<'py>;
         fn layout_of_instances(cls: &Any<'py>) -> Any<'py>;
+        fn begin_freezing() -> bool;
+        fn thaw();
+        fn shadow_host(name: &str) -> ShadowHost;
         fn attributes_of(instance: &Any<'py>) -> Option<Py<PyAny>>;
         fn refill(value: &Any<'py>, cls: &Py<PyAny>, parts: Vec<&Py<PyAny>>);
         fn dump_opaque(values: Vec<&Py<PyAny>>, kept: &Any<'py>) -> Py<PyAny>;
@@ -187,6 +190,7 @@ python_class! {
     RecordFormat {
         fn load(name: &str, pickled: impl IntoPyObject<'py>) -> Bound<'py, Contents>;
         fn dump(contents: &Bound<'py, Contents>) -> PyBackedBytes;
+        fn roots(name: &str, contents: &Bound<'py, Contents>) -> Vec<Any<'py>>;
         fn dump_any(name: &str, contents: &Bound<'py, Contents>) -> Any<'py>;
         fn is_stored_as_it_is(contents: &Bound<'py, Contents>) -> bool;
         fn check_arguments(name: &str, instance: &Any<'py>, args: &Bound<'py, PyTuple>, kwargs: &Bound<'py, PyDict>);
@@ -195,6 +199,19 @@ python_class! {
         fn has_sets(contents: &Bound<'py, Contents>) -> bool;
         fn pickle_for_undo(instance: Option<&Py<PyAny>>, waits: Option<&Py<PyAny>>, arguments: Option<&Py<PyList>>) -> Py<PyAny>;
         fn undo(name: &str, instance: Option<&Py<PyAny>>, pickled: &Py<PyAny>) -> Undone<'py>;
+    }
+}
+
+python_class! {
+    /// What a shadow needs of Python. `ShadowHost` in `_host/state/shadows.py` describes the methods.
+    ShadowHost {
+        fn shape(value: &Any<'py>) -> Any<'py>;
+        fn refill(value: &Any<'py>, cls: &Py<PyAny>, parts: Vec<&Py<PyAny>>);
+        fn dump(value: &Any<'py>) -> PyBackedBytes;
+        fn dump_alone(value: &Any<'py>, linker: Option<&Any<'py>>) -> Bound<'py, PyBytes>;
+        fn load_linked(pickled: &[u8], kept: Vec<&Py<PyAny>>) -> Vec<Any<'py>>;
+        fn try_loading(values: Vec<&Py<PyAny>>, keys: Vec<&Py<PyAny>>);
+        fn refuse_views(values: Vec<&Py<PyAny>>);
     }
 }
 

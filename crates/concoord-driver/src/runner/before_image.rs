@@ -13,9 +13,11 @@ use pyo3::types::{PyBytes, PyDict, PyList, PySlice};
 
 use crate::base::object::Object;
 use crate::formats::extra_records::ExtraRecords;
+use crate::objects::changes::{self, Switch};
 use crate::objects::table::Objects;
 use crate::pickling::parts::{Node, Parts, Wanted, is_scalar};
 use crate::python::host::{Any, Host, Rules, StateCopy};
+use crate::shadow::Savepoint;
 
 pub(super) struct BeforeImage {
     object: Arc<Object>,
@@ -68,6 +70,8 @@ enum Form {
     /// The whole object is pickled, and an undo keeps only the identity of the instance. This is
     /// used if only `pickle` can copy the instance itself, and always in cluster version 2.
     Pickled(Py<PyAny>),
+    /// The shadow of the object has its state.
+    Shadow(Savepoint),
 }
 
 /// The loaded copies of opaque values, each under the address of its original.
@@ -81,6 +85,11 @@ impl BeforeImage {
         arguments: Option<Py<PyList>>,
         rules: Rules,
     ) -> PyResult<Self> {
+        if Switch::is_on() && changes::can_undo(py, objects, object)? {
+            let list = arguments.as_ref().map(|list| list.bind(py).clone().into_any());
+            let form = Form::Shadow(changes::savepoint(py, objects, object, list)?);
+            return Self::with_form(py, objects, object, None, form, arguments);
+        }
         let instance = object.instance(py).map(Bound::unbind);
         let waits = object.waits(py).map(|waits| waits.copy_state(py)).transpose()?;
         // Look inside the parked calls and timers only if they contain a mutable value. An object
@@ -130,7 +139,7 @@ impl BeforeImage {
         Self::with_form(py, objects, object, waits, Form::InPlace(parts), None)
     }
 
-    pub(super) fn object(&self) -> &Object {
+    pub(super) const fn object(&self) -> &Arc<Object> {
         &self.object
     }
 
@@ -193,6 +202,9 @@ impl BeforeImage {
                 open.pairs.bind(py).set_item(&item.key, &item.pair)?;
             }
         }
+        if let Form::Shadow(savepoint) = self.form {
+            return changes::undo(py, objects, object, savepoint);
+        }
         let copied_waits = self.restore_form(py, objects.host(), &self.form)?;
         object.ask(py, |waits| waits.restore(py, copied_waits.as_ref().or(self.waits.as_ref())))
     }
@@ -220,6 +232,7 @@ impl BeforeImage {
                 refill(py, host, &kept.get().parts, &copies)?;
                 Ok(self.waits.as_ref().and_then(|waits| copies.remove(&address(waits))))
             }
+            Form::Shadow(_) => unreachable!("only a whole object has a shadow"),
             Form::Pickled(pickled) => {
                 let copies =
                     key.class.format.undo(py, &key.name, self.instance.as_ref(), pickled)?;

@@ -61,7 +61,7 @@ impl Kind {
             Self::RowCall => Duties { nesting: Nesting::Row, ..INNER_CALL },
             Self::InnerOperation => Duties { block: Block::Ignore, ..INNER_CALL },
             Self::Constructor | Self::Inspection | Self::Upkeep => NONE,
-            Self::RemovingHook => Duties { passes_command: false, ..NONE },
+            Self::RemovingHook => Duties { is_atomic: true, passes_command: false, ..NONE },
             Self::CascadeHook => Duties {
                 block: Block::Raise,
                 limit: Limit::Own(UnitKind::Hook),
@@ -79,6 +79,7 @@ impl Kind {
 /// the history nor publishes its events. The surrounding step does both, because only the step has
 /// the encoded outcome.
 const CALL: Duties = Duties {
+    is_atomic: true,
     block: Block::Refuse,
     limit: Limit::OfStep,
     checks_guard: true,
@@ -94,6 +95,7 @@ const CALL: Duties = Duties {
 /// method is blocked, nor a fencing token that guards the call: the replica refuses a blocked read
 /// itself, and sends a guarded read through the log.
 const READ: Duties = Duties {
+    is_atomic: false,
     block: Block::Ignore,
     limit: Limit::OfStep,
     checks_guard: false,
@@ -106,6 +108,7 @@ const READ: Duties = Duties {
 };
 
 const TIMER: Duties = Duties {
+    is_atomic: true,
     block: Block::Postpone,
     limit: Limit::Own(UnitKind::Timer),
     checks_guard: false,
@@ -118,6 +121,7 @@ const TIMER: Duties = Duties {
 };
 
 const INNER_CALL: Duties = Duties {
+    is_atomic: true,
     block: Block::Raise,
     limit: Limit::OfOuter,
     checks_guard: false,
@@ -132,6 +136,7 @@ const INNER_CALL: Duties = Duties {
 /// What the runner does around a unit that is only a part of the surrounding unit or step, and so
 /// needs nothing but its frame.
 const NONE: Duties = Duties {
+    is_atomic: false,
     block: Block::Ignore,
     limit: Limit::OfOuter,
     checks_guard: false,
@@ -146,6 +151,8 @@ const NONE: Duties = Duties {
 /// What the runner does for a kind of unit, besides giving it a frame of its own.
 #[derive(Clone, Copy)]
 pub(super) struct Duties {
+    /// Whether a unit that may change its object is [all or nothing](super::all_or_nothing).
+    pub(super) is_atomic: bool,
     pub(super) block: Block,
     pub(super) limit: Limit,
     /// Whether the runner checks the guard of the client's call: the fencing token that must still

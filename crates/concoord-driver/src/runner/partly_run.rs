@@ -8,6 +8,7 @@ use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 
 use super::Runner;
+use crate::objects::changes::Switch;
 use crate::python::errors::exception;
 use crate::python::host::Any;
 
@@ -42,7 +43,7 @@ pub(crate) fn woken<'py>(runner: &Runner, value: Any<'py>) -> PyResult<Any<'py>>
 fn keeps_changes(runner: &Runner) -> bool {
     let is_in_transaction = runner.savepoints().depth() > 0;
     let has_changed = runner.frames().top().is_some_and(|frame| frame.keeps_changes());
-    runner.rules().marks_partly_run && has_changed && !is_in_transaction
+    runner.rules().marks_partly_run && has_changed && !is_in_transaction && !Switch::is_on()
 }
 
 fn into_error(marked: PyResult<Any<'_>>) -> PyErr {

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 use indexmap::IndexMap;
+use pyo3::prelude::*;
 
 use super::before_image::{BeforeImage, ItemImage};
 use super::edit_image::EditImage;
 use crate::base::classes::Key;
+use crate::base::object::Object;
 use crate::python::cells::Exclusive;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -20,6 +22,9 @@ pub(crate) enum Owner {
     /// The savepoint around a method of a class with indexes, which undoes the method if an index
     /// refuses a key. It has no influence on what the method may do.
     Indexes,
+    /// The savepoint of [`all_or_nothing`](super::all_or_nothing). It allows methods to use other
+    /// objects, but does not count as an atomic method of its own.
+    Call,
 }
 
 pub(super) type Images = IndexMap<Key, BeforeImage, RandomState>;
@@ -31,6 +36,8 @@ pub(crate) struct Savepoints(Exclusive<State>);
 struct State {
     stack: Vec<Savepoint>,
     tentative: Vec<Tentative>,
+    /// The exception with which the method of the running unit has ended, if it keeps its changes.
+    kept: Option<Py<PyAny>>,
 }
 
 struct Savepoint {
@@ -61,7 +68,8 @@ impl Savepoints {
     }
 
     pub(crate) fn is_in_atomic_method(&self) -> bool {
-        self.0.with(|state| state.owners().next_back() == Some(Owner::Method))
+        let is_in_call = |state: &State| state.stack.iter().any(|it| it.owner == Owner::Call);
+        self.0.with(|state| is_in_call(state) || state.owners().next_back() == Some(Owner::Method))
     }
 
     /// Returns the number of open savepoints. Unlike [`Savepoints::depth`], this includes the
@@ -115,6 +123,27 @@ impl Savepoints {
         });
     }
 
+    /// Returns the objects of which the innermost savepoint has a before image.
+    pub(super) fn objects(&self) -> Vec<Arc<Object>> {
+        self.0.with(|state| {
+            let images = state.stack.last().into_iter().flat_map(|it| it.saved.images.values());
+            images.map(|image| Arc::clone(image.object())).collect()
+        })
+    }
+
+    /// Notes that the method of the running unit has raised an exception from its `keep_on`.
+    pub(crate) fn keep(&self, exception: Py<PyAny>) {
+        self.0.with(|state| state.kept.replace(exception));
+    }
+
+    pub(crate) fn has_kept(&self) -> bool {
+        self.0.with(|state| state.kept.is_some())
+    }
+
+    pub(crate) fn take_kept(&self) -> Option<Py<PyAny>> {
+        self.0.with(|state| state.kept.take())
+    }
+
     pub(crate) fn add_tentative(&self, key: &Key) {
         self.0.with(|state| {
             let depth = state.depth();
@@ -138,7 +167,10 @@ impl State {
     }
 
     fn owners(&self) -> impl DoubleEndedIterator<Item = Owner> {
-        self.stack.iter().map(|savepoint| savepoint.owner).filter(|owner| *owner != Owner::Indexes)
+        self.stack
+            .iter()
+            .map(|savepoint| savepoint.owner)
+            .filter(|owner| matches!(owner, Owner::Transaction | Owner::Method))
     }
 
     fn depth(&self) -> usize {

@@ -133,6 +133,11 @@ pub(crate) trait Output<'py> {
     /// it. Returns `None` if the output is not such a value, for example because it is encoded
     /// already.
     fn value(&mut self) -> Option<&mut Any<'py>>;
+
+    /// Whether the output stands for an exception or a refusal.
+    fn is_failure(&self) -> bool {
+        false
+    }
 }
 
 impl<'py> Output<'py> for Any<'py> {
@@ -186,5 +191,9 @@ impl Reply {
 impl<'py> Output<'py> for Reply {
     fn value(&mut self) -> Option<&mut Any<'py>> {
         None
+    }
+
+    fn is_failure(&self) -> bool {
+        !matches!(self, Self::Parked | Self::Ended(Outcome::Returned(_)))
     }
 }

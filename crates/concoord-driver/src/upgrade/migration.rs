@@ -23,10 +23,10 @@ use crate::base::object::Object;
 use crate::objects::headers::Header;
 use crate::objects::index_entries::{self, Finding};
 use crate::objects::keys::{self, DROPPED, HEADER, OBJECT};
-use crate::objects::mappings;
 use crate::objects::pairs::Pair;
 use crate::objects::saver::Saver;
 use crate::objects::table::Objects;
+use crate::objects::{mappings, object_records};
 use crate::python::errors::{describe, exit_if_out_of_memory};
 use crate::python::host::{Any, Unstored, Upgrade};
 
@@ -106,12 +106,15 @@ pub(crate) fn export(
         record_keys.clone_from(keys);
         Saver::note_export(objects);
     }
-    let records = read_with_heads(objects, &class, &record_keys);
+    let mut records = read_with_heads(objects, &class, &record_keys);
     move || {
         let host = objects.host();
         let exported = if let TablePart::Types(listed) = &part {
             host.describe_types(py, &class, listed, &renamed, direction as u8)
         } else {
+            for (_, record) in records.iter_mut().filter(|(key, _)| key.starts_with(OBJECT)) {
+                record.value = object_records::whole(&record.value)?;
+            }
             let page = stored_page(&class, &record_keys, &records, part == TablePart::End);
             host.export_page(py, page, &renamed, direction as u8)
         };

@@ -20,6 +20,7 @@ use super::connection::{Connection, message};
 use super::saving::{self, Pickled, Writer};
 use crate::base::activity::{Activity, REPORT_INTERVAL};
 use crate::driver::{Driver, Entry};
+use crate::objects::changes::Switch;
 use crate::objects::patch;
 use crate::objects::records::Records;
 use crate::objects::saver::Saver;
@@ -231,7 +232,17 @@ impl<'py> Service<'py> {
         {
             self.connection.send(&FromWorker::CheckpointDue);
         }
-        driver.end_request(py)
+        self.end_request(&driver)
+    }
+
+    fn end_request(&mut self, driver: &Driver) -> PyResult<()> {
+        driver.end_request(self.py)?;
+        if Switch::get() == Switch::Forgetting && self.checkpoints.open().is_none() {
+            let next = Arc::new(driver.successor(self.py)?);
+            self.host.activate(self.py, next.running())?;
+            self.holder = Holder::Driver(next);
+        }
+        Ok(())
     }
 
     fn read(&mut self, time_ms: u64, version: Version, calls: &[HostedCall]) -> PyResult<()> {
@@ -249,7 +260,7 @@ impl<'py> Service<'py> {
             Ok(())
         };
         self.connection.answer_all(py, &self.activity, calls, read, || driver.wake_at(py))?;
-        driver.end_request(py)
+        self.end_request(&driver)
     }
 
     /// Sends the replica a report on the run times of recent requests, unless the last report was
@@ -374,6 +385,7 @@ impl<'py> Service<'py> {
         // request. Replicas may get here with different requests, and must still do the same.
         self.follow(Version::V2)?;
         self.host.take_objects(py)?;
+        self.records.reset();
         let host = Host(self.host.0.clone_ref(py));
         let driver = Driver::open(py, host, Arc::clone(&self.records), Arc::clone(&self.activity))?;
         let driver = Arc::new(driver);

@@ -119,7 +119,21 @@ def _implied_atomic(function: Any) -> Any:
     return function if is_atomic else _atomic_function(function, is_implied=True)
 
 
-def _atomic_function(method: Callable[..., Any], *, is_implied: bool) -> Callable[..., Any]:
+def keeping(*keep_on: type[BaseException]) -> Callable[[F], F]:
+    """Return a decorator like `atomic`, whose method keeps its changes after these exceptions.
+
+    It has an effect only where each call saves its changes: see the driver's `objects/changes.rs`.
+    """
+
+    def mark(method: F) -> F:
+        return cast("F", _atomic_function(method, is_implied=False, keep_on=keep_on))
+
+    return mark
+
+
+def _atomic_function(
+    method: Callable[..., Any], *, is_implied: bool, keep_on: tuple[type[BaseException], ...] = ()
+) -> Callable[..., Any]:
     """Wrap a function. `is_implied` says that the decorator is on its class."""
 
     @functools.wraps(method)
@@ -135,7 +149,7 @@ def _atomic_function(method: Callable[..., Any], *, is_implied: bool) -> Callabl
         running = scope.running or running_for("concoord.atomic")
         is_outermost = frozen.begin_atomic()
         try:
-            return running.run_atomic(run, method, args, kwargs)
+            return running.run_atomic(run, keep_on, method, args, kwargs)
         finally:
             if is_outermost:
                 frozen.end_atomic()

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from concoord._host.state.plain import GlobalName, PlainClass
 
-UNSET = object()
+UNSET: object = object()
 """Stands for the value of an empty slot."""
 
 CONSTANTS = {

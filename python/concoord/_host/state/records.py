@@ -90,6 +90,13 @@ class RecordFormat:
         value = instance, waits and waits.state(), contents.sessions_seen
         return value if contents.extra_records is None else (*value, contents.extra_records)
 
+    def roots(self, name: str, contents: Contents) -> tuple[Any, ...]:
+        """Return the tuple of `to_value`, and hide the running call from a snapshot hook."""
+        if not self._serializer.has_hooks:
+            return self.to_value(contents)
+        with Apart(), Separate(name):
+            return self.to_value(contents)
+
     def from_value(self, name: str, loaded: tuple[Any, ...]) -> Contents:
         """Rebuild an object from the tuple of `to_value`. This may run its restore hook."""
         instance = self._serializer.from_value(loaded[0], name)

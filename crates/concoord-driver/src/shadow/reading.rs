@@ -1,0 +1,188 @@
+//! Compares the parts of one value with those that its node lists.
+//!
+//! A large object spends almost all the time of a write here. So this module reads only the
+//! addresses in a dict or a list. Taking a reference to each value, as the safe interface does,
+//! would fetch all values from memory.
+
+#![expect(unsafe_code, reason = "the safe interface has no borrowed items, and no descriptors")]
+
+use std::ops::Range;
+use std::ptr::null_mut;
+
+use concoord_pickle::patched::Collection;
+use concoord_pickle::{Splice, splices};
+use foldhash::HashSet;
+use pyo3::exceptions::{PyAttributeError, PyTypeError};
+use pyo3::ffi;
+use pyo3::prelude::*;
+use pyo3::types::{PyDict, PyList};
+
+use super::graph::{Node, Part, State};
+use super::shapes::Shape;
+use crate::python::host::Any;
+
+/// Fewer unchanged parts than this between two changes are written again.
+const RUN_PARTS: usize = 4;
+
+/// A slot of a class, or a similar descriptor, with the C function of its `__get__`.
+pub(super) struct Descriptor {
+    object: Py<PyAny>,
+    get: ffi::descrgetfunc,
+}
+
+impl FromPyObject<'_, '_> for Descriptor {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        // SAFETY: the type is alive, and this slot has either null or a `descrgetfunc`.
+        let get = unsafe {
+            let slot = ffi::PyType_GetSlot(object.get_type_ptr(), ffi::Py_tp_descr_get);
+            std::mem::transmute::<*mut std::ffi::c_void, Option<ffi::descrgetfunc>>(slot)
+        };
+        let get = get.ok_or_else(|| PyTypeError::new_err("a descriptor needs __get__"))?;
+        Ok(Self { object: object.to_owned().unbind(), get })
+    }
+}
+
+impl Descriptor {
+    fn read<'py>(&self, value: &Any<'py>) -> PyResult<Any<'py>> {
+        // SAFETY: `get` belongs to the type of `object`. It checks the type of `value`, and returns
+        // a new reference, or null with an exception.
+        unsafe {
+            let found = (self.get)(self.object.as_ptr(), value.as_ptr(), null_mut());
+            Bound::from_owned_ptr_or_err(value.py(), found)
+        }
+    }
+}
+
+pub(super) enum Difference<'py> {
+    None,
+    /// Only items have changed. Each splice comes with its new items.
+    Items(Vec<(Splice, Vec<Any<'py>>)>),
+    /// An attribute has changed. These are all present parts.
+    All(Vec<Any<'py>>),
+}
+
+/// Keeps its buffers from one value to the next.
+#[derive(Default)]
+pub(super) struct Reader<'py> {
+    /// The parts of the value that was read last. They are valid until Python runs again.
+    addresses: Vec<*mut ffi::PyObject>,
+    /// The parts that only a call could give. They stay alive here.
+    held: Vec<Any<'py>>,
+}
+
+impl<'py> Reader<'py> {
+    pub(super) fn all(&mut self, value: &Any<'py>, shape: &Shape) -> PyResult<Vec<Any<'py>>> {
+        self.read(value, shape)?;
+        Ok(self.values(value.py(), 0..self.addresses.len()))
+    }
+
+    /// Whether the value of a node differs from the node. False for an opaque value.
+    pub(super) fn differs(&mut self, py: Python<'py>, node: &Node) -> bool {
+        let (value, State { shape, parts, .. }) = (node.value.bind(py), &node.state);
+        // Reading an `OrderedDict` hashes its keys, which may fail while they are changed.
+        !shape.is_opaque()
+            && !shape.is_fixed()
+            && (!shape.is_of(value) || self.has_changed(value, shape, parts).unwrap_or(true))
+    }
+
+    fn has_changed(&mut self, value: &Any<'py>, shape: &Shape, old: &[Part]) -> PyResult<bool> {
+        self.read(value, shape)?;
+        if old.len() != self.addresses.len() {
+            return Ok(true);
+        }
+        let addresses = old.iter().map(|part| part.value.as_ptr());
+        let Some(first) = addresses.clone().zip(&self.addresses).position(|(old, new)| old != *new)
+        else {
+            return Ok(false);
+        };
+        if shape.collection != Some(Collection::Set) || first < shape.descriptors.len() {
+            return Ok(true);
+        }
+        // A new order of a set is no change, since a record does not keep the order anyway.
+        let old: HashSet<_> = addresses.skip(first).collect();
+        Ok(self.addresses.iter().skip(first).any(|new| !old.contains(new)))
+    }
+
+    pub(super) fn difference(
+        &mut self,
+        value: &Any<'py>,
+        shape: &Shape,
+        old: &[Part],
+    ) -> PyResult<Difference<'py>> {
+        if !self.has_changed(value, shape, old)? {
+            return Ok(Difference::None);
+        }
+        let py = value.py();
+        let old = Vec::from_iter(old.iter().map(|part| part.value.as_ptr()));
+        let attributes = shape.descriptors.len();
+        if old.get(..attributes) != self.addresses.get(..attributes) {
+            return Ok(Difference::All(self.values(py, 0..self.addresses.len())));
+        }
+        let with_items = |splice: Splice| {
+            let items = self.values(py, splice.new.clone());
+            (splice, items)
+        };
+        let found = splices(&old, &self.addresses, RUN_PARTS);
+        Ok(Difference::Items(found.into_iter().map(with_items).collect()))
+    }
+
+    fn read(&mut self, value: &Any<'py>, shape: &Shape) -> PyResult<()> {
+        let py = value.py();
+        self.addresses.clear();
+        self.held.clear();
+        for descriptor in &shape.descriptors {
+            self.held.push(match descriptor.read(value) {
+                Err(error) if error.is_instance_of::<PyAttributeError>(py) => {
+                    shape.unset.bind(py).clone()
+                }
+                attribute => attribute?,
+            });
+        }
+        if let Some(read_items) = &shape.read_items {
+            for item in read_items.bind(py).call1((value,))?.try_iter()? {
+                self.held.push(item?);
+            }
+        }
+        self.addresses.extend(self.held.iter().map(Bound::as_ptr));
+        match shape.collection.filter(|_| shape.read_items.is_none()) {
+            Some(Collection::Dict) => self.read_dict(value.cast()?),
+            Some(Collection::List) => self.read_list(value.cast()?),
+            Some(Collection::Set | Collection::FrozenSet | Collection::Tuple) => {
+                // Only the built-in classes themselves come here, so this runs no code of a user.
+                for item in value.try_iter()? {
+                    self.addresses.push(item?.as_ptr());
+                }
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn read_dict(&mut self, dict: &Bound<'py, PyDict>) {
+        let (mut position, mut key, mut item) = (0, null_mut(), null_mut());
+        // SAFETY: this is a dict, and nothing changes it during the loop.
+        while unsafe {
+            ffi::PyDict_Next(dict.as_ptr(), &raw mut position, &raw mut key, &raw mut item)
+        } != 0
+        {
+            self.addresses.extend([key, item]);
+        }
+    }
+
+    fn read_list(&mut self, list: &Bound<'py, PyList>) {
+        let positions = 0..list.len().cast_signed();
+        // SAFETY: this is a list, and each position is in it.
+        self.addresses
+            .extend(positions.map(|at| unsafe { ffi::PyList_GetItem(list.as_ptr(), at) }));
+    }
+
+    /// Takes references to parts of the value that was just read.
+    fn values(&self, py: Python<'py>, range: Range<usize>) -> Vec<Any<'py>> {
+        let addresses = self.addresses.get(range).expect("the range is one of the parts");
+        // SAFETY: each caller has just called `read`, and Python has not run since. So the value
+        // still has its parts, or `held` does.
+        addresses.iter().map(|address| unsafe { Bound::from_borrowed_ptr(py, *address) }).collect()
+    }
+}

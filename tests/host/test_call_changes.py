@@ -1,0 +1,177 @@
+"""With `CONCOORD_TEST_CHANGES`, each call is atomic and saves its changes."""
+
+import json
+
+import pytest
+
+pytestmark = pytest.mark.cluster
+
+SHOP = """
+import threading
+import concoord
+from concoord._host.runtime.functions import keeping
+
+class BadLogin(Exception):
+    pass
+
+class Unloadable:
+    def __reduce__(self):
+        return int, ("no number",)
+
+class Cart:
+    by_owner = concoord.Index("owner", unique=True)
+
+    def __init__(self):
+        self.owner, self.items, self.prices = None, [], concoord.SortedDict()
+
+    def add(self, item, fails=False):
+        self.items.append(item)
+        self.prices[len(self.items)] = item
+        concoord.emit(item)
+        if fails:
+            raise ValueError(item)
+
+    def fill(self, count):
+        self.items += [f"item {it}" for it in range(count)]
+
+    def give(self, owner):
+        self.items.append("given")
+        self.owner = owner
+
+    def pass_on(self, name, fails=False):
+        self.items.append("outer")
+        try:
+            concoord.get(Cart, name).add("inner", fails)
+        except ValueError:
+            self.items.append("caught")
+
+    def store(self, kind, name=None):
+        if name:
+            concoord.get(Cart, name).add("inner")
+        self.items.append(threading.Lock() if kind == "lock" else Unloadable())
+
+    def helper_fails(self):
+        for method in self.add, self._undone:
+            try:
+                method("helper", True)
+            except ValueError:
+                pass
+
+    @concoord.atomic
+    def _undone(self, item, fails):
+        self.add("undone", fails)
+
+    @keeping(BadLogin)
+    def log_in(self, error):
+        self.items.append(error)
+        raise BadLogin if error == "BadLogin" else ValueError
+
+    def log_in_at(self, name, catches):
+        try:
+            concoord.get(Cart, name).log_in("BadLogin")
+        except BadLogin:
+            if not catches:
+                raise
+
+    def later(self):
+        concoord.call_later(0, "add", "first", True)
+        concoord.call_later(0, "add", "second")
+
+    @concoord.readonly
+    def last(self, count=9):
+        return self.items[-count:], len(self.prices)
+
+    @concoord.readonly
+    def append_by_mistake(self):
+        self.items.append("mistake")  # concoord: ignore
+
+    @concoord.readonly
+    def assign_by_mistake(self):
+        self.items = []  # concoord: ignore
+"""
+
+OPEN = """
+import concoord, shop, time
+db = concoord.open("./data", shop.Cart)
+ada, bob = db.get(shop.Cart, "ada"), db.get(shop.Cart, "bob")
+
+def error(method, *args):
+    try:
+        method(*args)
+    except Exception as raised:
+        return str(raised)
+
+def wait_for(condition):
+    while not condition():
+        time.sleep(0.05)
+"""
+
+
+@pytest.fixture(params=["on", "forgetting"])
+def run(request, project, monkeypatch):
+    """Run the lines of a program that has opened the folder."""
+    monkeypatch.setenv("CONCOORD_TEST_CHANGES", request.param)
+    project.write("shop.py", SHOP)
+    return lambda *lines: project.output(OPEN + "\n".join(lines))
+
+
+def test_failed_call_changes_nothing(run):
+    run(
+        "assert error(ada.add, 'tea', True) == 'tea'",
+        "assert not concoord.exists(ada)",
+        "ada.add('jam')",
+        "assert error(ada.add, 'tea', True) == 'tea'",
+        "assert ada.last() == (['jam'], 1), ada.last()",
+        # A refused key, a failed call through `get`, and helpers with and without `atomic`.
+        "bob.give('bob')",
+        "assert error(ada.give, 'bob')",
+        "ada.pass_on('bob', True)",
+        "ada.pass_on('bob')",
+        "ada.helper_fails()",
+        "assert ada.last() == (['jam', 'outer', 'caught', 'outer', 'helper'], 2), ada.last()",
+        "assert bob.last() == (['given', 'inner'], 1), bob.last()",
+        # A timer.
+        "bob.later()",
+        "wait_for(lambda: 'second' in bob.last()[0])",
+        "assert bob.last() == (['given', 'inner', 'second'], 2), bob.last()",
+    )
+
+
+def test_state_that_could_not_be_loaded_again_fails_its_own_call(run):
+    run(
+        "ada.add('jam')",
+        "assert \"'_thread.lock' object (in self.items)\" in error(ada.store, 'lock')",
+        "assert 'no number' in error(ada.store, 'unloadable', 'bob')",
+        "assert ada.last() == (['jam'], 1) and not concoord.exists(bob)",
+    )
+
+
+def test_exception_of_keep_on_keeps_the_changes_of_its_own_call(run):
+    run(
+        "error(ada.log_in, 'BadLogin'), error(ada.log_in, 'ValueError')",
+        "assert ada.last()[0] == ['BadLogin'], ada.last()",
+        "error(ada.log_in_at, 'bob', False), ada.log_in_at('bob', True)",
+        "assert bob.last()[0] == ['BadLogin'], bob.last()",
+    )
+
+
+def test_read_stores_nothing(run):
+    run(
+        "ada.add('jam')",
+        "assert 'is read-only' in error(ada.append_by_mistake)",
+        "assert ada.last()[0] == ['jam']",
+        "bob.fill(10_000)",
+        "assert 'is read-only' in error(bob.assign_by_mistake)",
+        "bob.append_by_mistake()",
+        "bob.add('tea')",
+        "assert bob.last(2)[0] == ['item 9999', 'tea'], bob.last(2)",
+    )
+
+
+def test_patched_record_is_loaded_and_exported(run, project):
+    run("ada.fill(10_000)", "for item in 'abc': ada.add(item)")
+    run("assert ada.last(4) == (['item 9999', 'a', 'b', 'c'], 3)")
+    export = project.command("export", "-b", "./data")
+    assert export.returncode == 0, export.stderr
+    (state,) = (it["state"] for it in map(json.loads, export.stdout.splitlines()) if "state" in it)
+    assert state["items"][-4:] == ["item 9999", "a", "b", "c"]
