@@ -43,15 +43,15 @@ class Program(NamedTuple):
 
 
 @contextlib.contextmanager
-def running(build: Build, seconds: float) -> Iterator[Program]:
-    """Start the program with a new folder."""
+def running(build: Build, seconds: float, module: str, **variables: str) -> Iterator[Program]:
+    """Start a module of `programs` with a new folder."""
     TARGET.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=TARGET) as folder:
-        code = f"import everyday_calls; everyday_calls.serve({f'{folder}/data'!r}, {seconds})"
+        code = f"import {module}; {module}.serve({f'{folder}/data'!r}, {seconds})"
         with subprocess.Popen(
             [build.python, "-c", code],
             cwd=ROOT / "benches/programs",
-            env={**os.environ, "PYTHONPATH": str(ROOT / "tests")},
+            env={**os.environ, "PYTHONPATH": str(ROOT / "tests"), **variables},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
@@ -69,7 +69,10 @@ def options(add: Callable) -> None:
 def run(options: Namespace) -> Rows:
     now = builds.package(options.program, name="now")
     before = builds.revision("before", options.revision, options.base_concoord)
-    with running(before, options.seconds) as first, running(now, options.seconds) as second:
+    with (
+        running(before, options.seconds, "everyday_calls") as first,
+        running(now, options.seconds, "everyday_calls") as second,
+    ):
         results = alternate(
             Program.measure, [first, second], CALLS, options.rounds, warm_ups=1, rotation=1
         )
