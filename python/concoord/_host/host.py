@@ -538,7 +538,14 @@ class Host:
         cls = hosted.cls
         searched = search_plans.index_named(cls, search.index_name) if search.index_name else cls
         page = search_results.reply_to_client(searched, search)
+        # A worker's driver notices by itself that a page can't be encoded, unless it gets JSON.
+        if search.fields not in (None, True) and (search.is_plain or not rules.is_worker):
+            search_results.check_fields(cls, page)
         return plain(page) if search.is_plain else page
+
+    def check_fields(self, class_name: str, page: tuple[Any, ...]) -> None:
+        """After a page with fields could not be encoded, raise an error that names the field."""
+        search_results.check_fields(self.hosted[class_name].cls, page)
 
     def fit_arguments(
         self, class_name: str, method: str, args: tuple[Any, ...], kwargs: dict[str, Any] | None

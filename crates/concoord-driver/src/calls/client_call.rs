@@ -311,7 +311,8 @@ impl<'a, 'py> ClientCall<'a, 'py> {
         // the method hangs or crashes, only that method is then blocked, and not all searches of
         // the class. A search with `fields` loads objects, so it gets a name of its own, too.
         let mut counted_as = call.clone();
-        if kwargs.as_ref().is_some_and(|it| it.contains("fields").unwrap_or(false)) {
+        let fields = kwargs.as_ref().and_then(|it| it.get_item("fields").ok()?);
+        if fields.is_some() {
             counted_as.method = ALL_STORED.into();
         }
         if let Some(kwargs) = &kwargs
@@ -322,7 +323,12 @@ impl<'a, 'py> ClientCall<'a, 'py> {
             counted_as.method = method;
         }
         ClientCall { call: &counted_as, ..*self }.run_read(key, |_| {
-            Ok(codec.outcome(py, runner.host().search(py, &key.class.name, kwargs.as_ref())))
+            let page = runner.host().search(py, &key.class.name, kwargs.as_ref())?;
+            let encoded = codec.result(&page);
+            if encoded.is_err() && fields.is_some_and(|it| !it.is_none()) {
+                runner.host().check_fields(py, &key.class.name, &page)?;
+            }
+            Ok(Outcome::Returned(encoded?))
         })
     }
 

@@ -116,6 +116,7 @@ python_class! {
         fn load_pair(pickled: &[u8]) -> Any<'py>;
         fn take_items(mapping: &Any<'py>, number: u64) -> TakenItems<'py>;
         fn search(class: &str, kwargs: Option<&Bound<'py, PyDict>>) -> Any<'py>;
+        fn check_fields(class: &str, page: &Any<'py>);
         fn collect_garbage();
 
         fn edit(object: EditedObject<'_, 'py>, args: &Bound<'py, PyTuple>, kwargs: Option<&Bound<'py, PyDict>>) -> Edited<'py>;

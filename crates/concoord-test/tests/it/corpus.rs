@@ -38,7 +38,7 @@ fn each_target_has_a_program_and_a_corpus() {
     };
     let mut targets = fuzz::TARGETS.map(|(name, _)| OsString::from(name)).to_vec();
     // These need the gateway, the server or JSON, so only the fuzzer runs them.
-    targets.extend(["etcd", "gateway", "http", "pickle"].map(OsString::from));
+    targets.extend(["etcd", "gateway", "http", "patched_record", "pickle"].map(OsString::from));
     targets.sort();
     assert_eq!(names("fuzz_targets"), targets);
     // These are in `tests/fuzzing`.

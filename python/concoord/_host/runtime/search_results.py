@@ -69,6 +69,12 @@ def reply_to_client(searched: Index | type, search: Search) -> tuple[Any, ...]:
     return rows, cursor, [index_key((row[1][position],)).hex() for row in rows]
 
 
+def check_fields(cls: type, page: tuple[Any, ...]) -> None:
+    """Raise an error that names the first field in a page of rows which can't be sent."""
+    rows = {name: fields for name, *_, fields in page[0]}
+    stored_fields.check_sendable(running_for("concoord.find").class_objects(cls), rows)
+
+
 def _check_version(search: Search) -> None:
     # Logs of older versions have calls that got these refusals.
     is_new = not search.index_name or search.fields is not None or search.with_counts

@@ -99,20 +99,36 @@ def for_client(objects: ClassObjects, cls: type, names: list[str], search: Searc
     """
     read = _reader(cls, search)
 
-    def read_page(found: list[Any]) -> list[Fields]:
+    rows = _read_each(objects, names, read)
+    _check_paths(objects, cls, search, dict(zip(names, rows, strict=False)), is_for_client=True)
+    return rows
+
+
+def check_sendable(objects: ClassObjects, rows: dict[str, Fields]) -> None:
+    """Raise an error that names the first field which can't be sent. `rows` are by object name.
+
+    This encodes the rows, so a worker calls it only after the encoding of a page has failed.
+    """
+    if _can_send(rows, None):
+        return
+    for name, fields in rows.items():
+        _read_each(objects, [name], functools.partial(_checked, fields))
+
+
+def _read_each(
+    objects: ClassObjects, names: list[str], read: Callable[[Any], Fields]
+) -> list[Fields]:
+    """Read the first of these objects. An error of `read` gets the name of its object."""
+
+    def read_all(found: list[Any]) -> list[Fields]:
         rows: list[Fields] = []
         try:
             rows.extend(map(read, found))
-            if not (search.fields is True or search.is_restricted or _can_send(rows, None)):
-                rows.clear()
-                rows.extend(_checked(read(it), it) for it in found)
         except (TypeError, ResultTooLargeError) as error:
             raise type(error)(f"in the object {names[len(rows)]!r:.200}, {error}") from None
         return rows
 
-    rows = objects.read(names, read_page)
-    _check_paths(objects, cls, search, dict(zip(names, rows, strict=False)), is_for_client=True)
-    return rows
+    return objects.read(names, read_all)
 
 
 def for_method(objects: ClassObjects, cls: type, names: list[str], search: Search) -> list[Fields]:
