@@ -18,6 +18,29 @@ class Unloadable:
     def __reduce__(self):
         return int, ("no number",)
 
+class Tally:
+    def __init__(self):
+        self.counts = [0]
+
+    def __getstate__(self):
+        return dict(vars(self))
+
+    def add(self):
+        self.counts[0] += 1
+        return self.counts[0]
+
+    def add_and_read(self, name):
+        concoord.get(Tally, name).add()
+        concoord.get(Tally, name).add_by_mistake()
+
+    @concoord.readonly
+    def add_by_mistake(self):
+        self.counts[0] += 10  # concoord: ignore
+
+    @concoord.readonly
+    def assign_by_mistake(self):
+        self.counts = [10]  # concoord: ignore
+
 class Cart:
     by_owner = concoord.Index("owner", unique=True)
 
@@ -92,7 +115,7 @@ class Cart:
 
 OPEN = """
 import concoord, shop, time
-db = concoord.open("./data", shop.Cart)
+db = concoord.open("./data", shop.Cart, shop.Tally)
 ada, bob = db.get(shop.Cart, "ada"), db.get(shop.Cart, "bob")
 
 def error(method, *args):
@@ -165,6 +188,16 @@ def test_read_stores_nothing(run):
         "bob.append_by_mistake()",
         "bob.add('tea')",
         "assert bob.last(2)[0] == ['item 9999', 'tea'], bob.last(2)",
+    )
+
+
+def test_read_stores_nothing_in_a_class_with_its_own_format(run):
+    run(
+        "tally = db.get(shop.Tally, 'votes')",
+        "db.get(shop.Tally, 'other').add_and_read('votes')",
+        "tally.add_by_mistake()",
+        "assert 'is read-only' in error(tally.assign_by_mistake)",
+        "assert tally.add() == 2",
     )
 
 

@@ -118,7 +118,7 @@ class Run:
         except Exception:
             assert not is_valid
             return False
-        assert is_valid, graphs.reloaded(root)
+        assert is_valid
         Description(graphs.reloaded(root)).check(self.stored.load())
         self.model = Description(root)
         return True
@@ -181,7 +181,7 @@ def test_model_finds_a_planted_bug(host):
     def has_failed(seed):
         try:
             run(seed, host)
-        except (AssertionError, StopIteration):
+        except (AssertionError, StopIteration):  # the latter if a class has fewer slots
             return True
         return False
 
@@ -338,6 +338,66 @@ def test_opaque_value_may_be_created_from_a_cycle():
     stored.root.fragile.items.append(stored.root.pair)
     stored.save()
     Description(stored.root).check(stored.load())
+
+
+class ForgetsItsHash:
+    def __init__(self):
+        self.hash = 7
+
+    def __getstate__(self):
+        return {"other": 1}
+
+    def __hash__(self):
+        return self.hash
+
+
+def test_stored_value_that_becomes_a_key_is_tried_as_one():
+    stored = Stored(large(value=ForgetsItsHash(), keys=set()))
+    stored.root.keys.add(stored.root.value)
+    with pytest.raises(AttributeError, match="hash"):
+        stored.save()
+
+
+class ReadsItsOwner:
+    def __init__(self, owner):
+        self.owner = owner
+
+    def __setstate__(self, state):
+        self.owner, self.first = state["owner"], state["owner"][0]
+
+
+def test_trial_loads_the_record_and_not_the_pickle_of_python():
+    # Python's pickle fills a dict in batches, so the hook would find the first key there.
+    stored = Stored(large(owner=dict.fromkeys(range(1500))))
+    stored.root.owner["last"] = ReadsItsOwner(stored.root.owner)
+    with pytest.raises(KeyError):
+        stored.save()
+
+
+@dataclasses.dataclass(unsafe_hash=True)
+class Cell:
+    number: int
+
+
+class OpaqueCell(Cell):
+    def __getstate__(self):
+        return dict(vars(self))
+
+
+@pytest.mark.parametrize("cls", [Cell, OpaqueCell])
+@pytest.mark.parametrize("is_put_back", [False, True])
+def test_undo_gives_a_changed_key_its_hash_back(cls, is_put_back):
+    key = cls(1)
+    stored = Stored(large(keys={key}, values={key: 1}))
+    stored.root.keys.clear()
+    stored.root.values.clear()
+    key.number = 2 if is_put_back else []
+    if is_put_back:
+        stored.root.keys.add(key)
+        stored.root.values[key] = 1
+    stored.shadow.undo()
+    assert cls(1) in stored.root.keys
+    assert cls(1) in stored.root.values
 
 
 def test_separate_rows_of_an_array_that_is_not_stored_are_no_views():

@@ -27,13 +27,17 @@ mod writer;
 
 use std::sync::Arc;
 
+use concoord_pickle::patched;
 use foldhash::HashSet;
+use pyo3::exceptions::PyRecursionError;
 use pyo3::prelude::*;
 use pyo3::types::{PyList, PySlice};
 
 use self::graph::{Graph, Node, ROOT};
 use self::journal::Journal;
+use self::loading::{Proof, Trials};
 use self::reading::Reader;
+use self::scan::Found;
 pub(crate) use self::shapes::Shapes;
 use self::shapes::Writing;
 use self::writer::Stored;
@@ -57,6 +61,7 @@ pub(crate) struct Tools<'a, 'py> {
 pub(crate) struct Shadow {
     graph: Graph,
     journal: Journal,
+    trials: Trials,
     /// The patched record that the last save has written or extended, if any.
     stored: Option<Stored>,
     /// Whether any scan has found an opaque value.
@@ -86,8 +91,13 @@ impl Shadow {
     /// loading does not tell the numbers of the nodes.
     pub(crate) fn new(tools: Tools<'_, '_>) -> PyResult<Self> {
         let graph = Graph::new(tools, PyList::empty(tools.py).as_any())?;
-        let mut shadow =
-            Self { graph, journal: Journal::default(), stored: None, has_opaque: false };
+        let mut shadow = Self {
+            graph,
+            journal: Journal::default(),
+            trials: Trials::new(),
+            stored: None,
+            has_opaque: false,
+        };
         shadow.scan(tools, &[])?;
         shadow.accept();
         Ok(shadow)
@@ -133,16 +143,8 @@ impl Shadow {
         if self.journal.is_empty() {
             return Ok(Saved::Unchanged);
         }
-        loading::check(tools, &self.graph, &found)?;
-        // If writing fails, the nodes may have numbers that the record lacks. Without `stored`, the
-        // next save numbers all nodes anew.
-        if let Some(mut stored) = self.stored.take()
-            && let Some(patch) = stored.patch(tools, &mut self.graph, &self.journal, &found)?
-        {
-            self.stored = Some(stored);
-            return Ok(Saved::Patch(patch));
-        }
-        self.write_whole(tools).map(Saved::Whole)
+        let proof = self.trials.run(tools, &mut self.graph, &found)?;
+        self.write(tools, &found, &proof).inspect_err(|_| self.abandon())
     }
 
     /// Notes that the record has the state of the last scan. This ends all savepoints.
@@ -153,8 +155,9 @@ impl Shadow {
 
     /// Notes that the record has not got what [`Shadow::prepare`] has returned.
     pub(crate) fn abandon(&mut self) {
-        // The classes in `stored` outlive it, so dropping it runs no code of a user.
+        // The nodes may have numbers that the record lacks, so the next save numbers all anew.
         self.stored = None;
+        self.trials.forget();
     }
 
     pub(crate) const fn has_opaque(&self) -> bool {
@@ -205,12 +208,35 @@ impl Shadow {
         self.write_whole(tools)
     }
 
-    fn scan<'py>(&mut self, tools: Tools<'_, 'py>, roots: &[Any<'py>]) -> PyResult<scan::Found> {
+    fn scan<'py>(&mut self, tools: Tools<'_, 'py>, roots: &[Any<'py>]) -> PyResult<Found> {
         self.root_list(tools.py).set_item(PySlice::full(tools.py), roots)?;
         let found = scan::run(tools, &mut self.graph, &mut self.journal)?;
         self.has_opaque |=
             found.with_hooks.iter().any(|it| self.graph[*it].state.shape.is_opaque());
         Ok(found)
+    }
+
+    fn write(&mut self, tools: Tools<'_, '_>, found: &Found, proof: &Proof) -> PyResult<Saved> {
+        let patch = match &mut self.stored {
+            Some(stored) => stored.patch(tools, &mut self.graph, &self.journal, found)?,
+            None => None,
+        };
+        let try_loading = |record: &[u8]| {
+            let cycle = |_| PyRecursionError::new_err("a value in it is created from itself");
+            let pickle = patched::whole(record).map_err(cycle)?;
+            tools.host.load_linked(tools.py, &pickle, Vec::new()).map(drop)
+        };
+        if let Some(patch) = patch {
+            if *proof == Proof::NeedsWholeRecord {
+                try_loading(&Stored::write_aside(tools, &mut self.graph)?)?;
+            }
+            return Ok(Saved::Patch(patch));
+        }
+        let record = self.rewrite(tools)?;
+        if *proof == Proof::NeedsWholeRecord {
+            try_loading(&record)?;
+        }
+        Ok(Saved::Whole(record))
     }
 
     fn write_whole(&mut self, tools: Tools<'_, '_>) -> PyResult<Vec<u8>> {

@@ -538,8 +538,11 @@ class Host:
         cls = hosted.cls
         searched = search_plans.index_named(cls, search.index_name) if search.index_name else cls
         page = search_results.reply_to_client(searched, search)
+        # These have no fields, or have checked each one while reading it.
+        is_checked = search.counts or search.is_distinct or search.is_restricted
+        is_checked = is_checked or search.fields in (None, True)
         # A worker's driver notices by itself that a page can't be encoded, unless it gets JSON.
-        if search.fields not in (None, True) and (search.is_plain or not rules.is_worker):
+        if not is_checked and (search.is_plain or not rules.is_worker):
             search_results.check_fields(cls, page)
         return plain(page) if search.is_plain else page
 

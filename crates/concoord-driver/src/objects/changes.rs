@@ -9,6 +9,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use pyo3::exceptions::{PyException, PyTypeError};
 use pyo3::prelude::*;
+use pyo3::types::PyDict;
 
 use super::table::Objects;
 use super::{keys, mappings, saver};
@@ -107,27 +108,11 @@ pub(crate) fn read<T>(
         return code();
     };
     let is_changed = objects.changed().get(key).is_some();
-    if !can_undo(py, objects, &object)? {
-        object.with_tracking(|it| it.may_be_changed_by_reads = !is_changed);
-        return code();
-    }
-    let before = if is_changed {
-        savepoint(py, objects, &object, None)?
+    let (result, has_changed) = if can_undo(py, objects, &object)? {
+        read_with_shadow(py, objects, &object, is_changed, code)?
     } else {
-        ensure_shadow(py, objects, &object)?;
-        Savepoint::SAVED
+        read_own_format(py, objects, &object, is_changed, code)?
     };
-    let result = code();
-    let is_small = object.size().bytes <= SMALL_BYTES;
-    let has_changed = with_shadow(py, objects, &object, |shadow, tools| {
-        Ok(if is_small { shadow.has_changed(tools) } else { shadow.has_assignment(tools) })
-    })?;
-    let is_sure = is_small && !object.with_tracking(|it| it.has_opaque);
-    if has_changed || (is_changed && !is_sure) {
-        undo(py, objects, &object, before)?;
-    } else if !is_sure {
-        object.with_tracking(|it| it.may_be_changed_by_reads = true);
-    }
     if has_changed && result.is_ok() {
         let class = &key.class.name;
         return runtime_error(format!(
@@ -136,6 +121,74 @@ pub(crate) fn read<T>(
         ));
     }
     result
+}
+
+/// Returns the result of a read, and whether the read must fail for a change. `is_changed` says
+/// whether the running step has changed the object.
+fn read_with_shadow<T>(
+    py: Python<'_>,
+    objects: &Objects,
+    object: &Object,
+    is_changed: bool,
+    code: impl FnOnce() -> PyResult<T>,
+) -> PyResult<(PyResult<T>, bool)> {
+    let before = if is_changed {
+        savepoint(py, objects, object, None)?
+    } else {
+        ensure_shadow(py, objects, object)?;
+        Savepoint::SAVED
+    };
+    let result = code();
+    let is_small = object.size().bytes <= SMALL_BYTES;
+    let has_changed = with_shadow(py, objects, object, |shadow, tools| {
+        Ok(if is_small { shadow.has_changed(tools) } else { shadow.has_assignment(tools) })
+    })?;
+    let is_sure = is_small && !object.with_tracking(|it| it.has_opaque);
+    if has_changed || (is_changed && !is_sure) {
+        undo(py, objects, object, before)?;
+    } else if !is_sure {
+        object.with_tracking(|it| it.may_be_changed_by_reads = true);
+    }
+    Ok((result, has_changed))
+}
+
+/// As [`read_with_shadow`], for an instance whose class decides what its state is.
+fn read_own_format<T>(
+    py: Python<'_>,
+    objects: &Objects,
+    object: &Object,
+    is_changed: bool,
+    code: impl FnOnce() -> PyResult<T>,
+) -> PyResult<(PyResult<T>, bool)> {
+    let Key { class, name } = &object.key;
+    let instance = object.instance(py).expect("the object exists");
+    let attributes = || -> PyResult<Vec<Any<'_>>> {
+        let Some(dict) = objects.host().attributes_of(py, &instance)? else {
+            return Ok(Vec::new());
+        };
+        Ok(dict.bind(py).cast::<PyDict>()?.iter().flat_map(<[_; 2]>::from).collect())
+    };
+    let pickle = || {
+        let dump = || class.format.pickle_for_undo(py, Some(instance.as_unbound()), None, None);
+        objects.frames().isolate(&object.key, dump)
+    };
+    let pickled = if is_changed { Some(pickle()?) } else { None };
+    let before = attributes()?;
+    let result = code();
+    let has_assigned =
+        !attributes()?.iter().map(Bound::as_ptr).eq(before.iter().map(Bound::as_ptr));
+    match pickled {
+        Some(old)
+            if !has_assigned
+                && pickle().is_ok_and(|new| new.bind(py).eq(&old).unwrap_or(false)) => {}
+        Some(old) => {
+            let undo = || class.format.undo(py, name, Some(instance.as_unbound()), &old);
+            objects.frames().isolate(&object.key, undo)?;
+        }
+        None if has_assigned => return_to_record(py, objects, object)?,
+        None => object.with_tracking(|it| it.may_be_changed_by_reads = true),
+    }
+    Ok((result, has_assigned))
 }
 
 /// Writes the records of all these objects, or fails and writes none.

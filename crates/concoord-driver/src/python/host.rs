@@ -208,6 +208,7 @@ python_class! {
     ShadowHost {
         fn shape(value: &Any<'py>) -> Any<'py>;
         fn refill(value: &Any<'py>, cls: &Py<PyAny>, parts: Vec<&Py<PyAny>>);
+        fn rehash(value: &Any<'py>, cls: &Py<PyAny>, parts: Vec<&Py<PyAny>>);
         fn dump(value: &Any<'py>) -> PyBackedBytes;
         fn dump_alone(value: &Any<'py>, linker: Option<&Any<'py>>) -> Bound<'py, PyBytes>;
         fn load_linked(pickled: &[u8], kept: Vec<&Py<PyAny>>) -> Vec<Any<'py>>;

@@ -44,6 +44,8 @@ pub(super) struct Node {
     pub(super) number: Option<u32>,
     /// The last walk that has reached the node.
     walk: u32,
+    /// The last trial that has found the node fit to be a key; 0 if none has.
+    pub(super) key_trial: u32,
     /// Whether any scan has filled `state`.
     pub(super) is_read: bool,
     /// Whether the node is new or has changed since the last save.
@@ -70,6 +72,12 @@ pub(super) struct Part {
 impl State {
     pub(super) fn links(&self) -> impl Iterator<Item = Place> {
         self.parts.iter().filter_map(|part| part.link)
+    }
+
+    /// Returns the nodes that are keys of this dict, or elements of this set.
+    pub(super) fn keys(&self) -> impl Iterator<Item = Place> {
+        let parts = self.parts.iter().enumerate();
+        parts.filter_map(|(at, part)| part.link.filter(|_| self.shape.has_key_at(at)))
     }
 }
 
@@ -123,6 +131,7 @@ impl Graph {
             state: State { shape, parts: Vec::new(), pickle: None },
             number: None,
             walk: self.walk.wrapping_sub(1),
+            key_trial: 0,
             is_read: false,
             is_fresh: false,
             embeds_parts: false,

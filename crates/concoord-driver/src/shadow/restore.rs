@@ -1,14 +1,14 @@
 //! Makes an object equal to its shadow.
 
 use concoord_pickle::patched::{self, Collection, Fragment, Patch};
-use foldhash::HashMap;
 use foldhash::fast::RandomState;
+use foldhash::{HashMap, HashSet};
 use indexmap::IndexSet;
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 
 use super::Tools;
-use super::graph::{Graph, Place, ROOT, State};
+use super::graph::{Graph, Node, Place, ROOT, State};
 use super::opaque::{self, InnerValues, Pickled};
 use super::reading::Reader;
 
@@ -18,15 +18,44 @@ pub(super) fn run(tools: Tools<'_, '_>, graph: &mut Graph) -> PyResult<()> {
     // The journal may have brought back values that an earlier undo has replaced.
     graph.follow_copies(tools.py);
     let reached = walk(graph);
-    // Refill first, because the hooks of opaque values may read the other nodes.
-    refill(tools, graph, &reached)?;
+    // Refill first, because the hooks of opaque values may read the other nodes. That may fail at
+    // an opaque key which is still changed.
+    let mut refilled = HashSet::default();
+    let first_attempt = refill(tools, graph, &reached, &mut refilled);
     let changed = changed_opaque(tools, graph, &reached)?;
     if changed.is_empty() {
-        return Ok(());
+        first_attempt?;
+    } else {
+        let replaced = with_holders(graph, &reached, changed);
+        replace_by_copies(tools, graph, &replaced)?;
+        refill(tools, graph, &reached, &mut refilled)?;
     }
-    let replaced = with_holders(graph, &reached, changed);
-    replace_by_copies(tools, graph, &replaced)?;
-    refill(tools, graph, &reached)
+    rehash(tools, graph, &reached, &refilled)
+}
+
+/// A dict or a set remembers the hashes of its keys. If a key has got its earlier contents back, the
+/// container must be filled anew, although it has the right items.
+fn rehash(
+    tools: Tools<'_, '_>,
+    graph: &Graph,
+    reached: &[Place],
+    refilled: &HashSet<usize>,
+) -> PyResult<()> {
+    let has_changed = |key: Place| {
+        let mut is_found = false;
+        !graph[key].state.shape.is_hashed_by_identity
+            && (!graph
+                .visit_below(key, |it| is_found |= refilled.contains(&it.value.as_ptr().addr()))
+                || is_found)
+    };
+    for place in reached.iter().filter(|_| !refilled.is_empty()) {
+        let Node { value, state, .. } = &graph[*place];
+        if state.shape.is_mutable && state.keys().any(has_changed) {
+            let parts = state.parts.iter().map(|it| &it.value).collect();
+            tools.host.rehash(tools.py, value.bind(tools.py), &state.shape.cls, parts)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the nodes that the shadow reaches from its root.
@@ -44,22 +73,26 @@ fn walk(graph: &mut Graph) -> Vec<Place> {
 }
 
 /// Gives each changed container and instance the parts of its node. Unchanged ones are not touched,
-/// because a method may be iterating over them.
-fn refill(tools: Tools<'_, '_>, graph: &Graph, reached: &[Place]) -> PyResult<()> {
+/// because a method may be iterating over them. `refilled` gets the addresses of the others.
+fn refill(
+    tools: Tools<'_, '_>,
+    graph: &Graph,
+    reached: &[Place],
+    refilled: &mut HashSet<usize>,
+) -> PyResult<()> {
     let mut reader = Reader::default();
     let mut refill_one = |place: Place| {
         if !reader.differs(tools.py, &graph[place]) {
             return Ok(());
         }
         let value = graph[place].value.bind(tools.py);
+        refilled.insert(value.as_ptr().addr());
         let State { shape, parts, .. } = &graph[place].state;
         tools.host.refill(tools.py, value, &shape.cls, parts.iter().map(|it| &it.value).collect())
     };
     // The hash of a key may depend on other nodes, so these come first.
-    let (last, first): (Vec<_>, Vec<_>) = reached.iter().partition(|place| {
-        let State { shape, parts, .. } = &graph[**place].state;
-        parts.iter().enumerate().any(|(at, part)| part.link.is_some() && shape.has_key_at(at))
-    });
+    let (last, first): (Vec<_>, Vec<_>) =
+        reached.iter().partition(|place| graph[**place].state.keys().next().is_some());
     first.into_iter().chain(last).try_for_each(&mut refill_one)
 }
 

@@ -59,6 +59,18 @@ impl Stored {
         Ok((stored, record))
     }
 
+    /// Returns a record that loads like the stored one, and leaves the numbers of the nodes alone.
+    pub(super) fn write_aside(tools: Tools<'_, '_>, graph: &mut Graph) -> PyResult<Vec<u8>> {
+        let note = |place| (place, graph[place].number, graph[place].embeds_parts);
+        let noted = Vec::from_iter(graph.all().into_iter().map(note));
+        let (_, record) = Self::write(tools, graph)?;
+        for (place, number, embeds_parts) in noted {
+            graph[place].number = number;
+            graph[place].embeds_parts = embeds_parts;
+        }
+        Ok(record)
+    }
+
     /// Writes the changes in the journal. Returns `None` if the record should be written anew,
     /// because its patches would outgrow it.
     pub(super) fn patch(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import io
 import pickle
 import sys
@@ -31,6 +32,13 @@ class ShadowHost:
         """Give a container or an instance its earlier class and parts."""
         with Apart(), Separate(self._name):
             shapes.refill(value, cls, parts)
+
+    def rehash(self, value: Any, cls: type, parts: list[Any]) -> None:
+        """Empty a dict or a set and refill it, so that it hashes its keys again."""
+        bases = collections.OrderedDict, dict, set
+        base: Any = next(it for it in bases if issubclass(cls, it))
+        base.clear(value)
+        self.refill(value, cls, parts)
 
     def dump(self, value: Any) -> bytes:
         """Return the ordinary pickle of a value."""
