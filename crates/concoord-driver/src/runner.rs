@@ -51,7 +51,7 @@ use crate::base::activity::Activity;
 use crate::base::classes::Key;
 use crate::base::frames::{Entrance, Frame, Frames, Mode};
 use crate::base::object::Object;
-use crate::objects::changes::Switch;
+use crate::objects::changes::{self, Switch};
 use crate::objects::records::Records;
 use crate::objects::references::{self, Ancestry, OnRemove};
 use crate::objects::table::Objects;
@@ -358,6 +358,9 @@ impl Runner {
     /// does not exist, the result has no instance.
     pub(crate) fn change(&self, py: Python<'_>, key: &Key) -> PyResult<Arc<Object>> {
         self.woken.turn_to(py, self.host(), key)?;
+        if Switch::is_on() {
+            changes::begin(py, &self.objects, key)?;
+        }
         self.objects.change(py, key)
     }
 

@@ -14,6 +14,7 @@
 //! The shadow holds a reference to each value that it lists, because Python reuses the address of a
 //! freed value.
 
+mod descriptor;
 pub(crate) mod exposed;
 mod graph;
 mod journal;

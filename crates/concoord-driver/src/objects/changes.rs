@@ -47,16 +47,22 @@ impl Switch {
     }
 }
 
-/// Call this before the first change of an object since its last save. It gives the object a
-/// shadow, or takes back what reads may have changed.
-pub(super) fn begin(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<()> {
-    if object.is_unloadable() {
+/// Call this before each [`Objects::change`]. At the first change since the last save, it gives the
+/// object a shadow, or takes back what reads may have changed.
+pub(crate) fn begin(py: Python<'_>, objects: &Objects, key: &Key) -> PyResult<()> {
+    let is_first = objects.changed().get(key).is_none();
+    let object = objects.keep_changed(py, key);
+    object.with_tracking(|it| {
+        it.is_untouched = false;
+        it.is_saved = false;
+    });
+    if !is_first || object.is_unloadable() {
         return Ok(());
     }
     if object.with_tracking(|it| std::mem::take(&mut it.may_be_changed_by_reads)) {
-        return_to_record(py, objects, object)?;
+        return_to_record(py, objects, &object)?;
     }
-    ensure_shadow(py, objects, object)?;
+    ensure_shadow(py, objects, &object)?;
     object.with_tracking(|it| it.is_untouched = true);
     Ok(())
 }
@@ -241,9 +247,10 @@ pub(crate) fn end_batch(py: Python<'_>, objects: &Objects) -> PyResult<()> {
 
 fn prepare(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<Saved> {
     let Key { class, name } = &object.key;
-    let Some(instance) = object.instance(py).filter(|_| !object.is_unloadable()) else {
+    let Some(instance) = object.instance(py) else { return Ok(Saved::Unchanged) };
+    if object.is_unloadable() {
         return Ok(Saved::Unchanged);
-    };
+    }
     mappings::prepare_save(py, objects, object)?;
     if !instance.get_type().is(&class.cls) {
         return Err(PyTypeError::new_err(format!("its class is now {}", instance.get_type())));
@@ -262,7 +269,9 @@ fn prepare(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<Saved
 
 fn write(py: Python<'_>, objects: &Objects, object: &Object, saved: Saved) -> PyResult<()> {
     let Key { class, name } = &object.key;
-    let (records, key, version) = (objects.records(), keys::object(name), object.version());
+    let records = objects.records();
+    let key = keys::object(name);
+    let version = object.version();
     let old_bytes = object.size().bytes;
     if !object.exists() {
         // A failed constructor may have created `SortedDict`s, too.
@@ -301,9 +310,11 @@ fn write(py: Python<'_>, objects: &Objects, object: &Object, saved: Saved) -> Py
     let timers = object.ask(py, |waits| waits.signatures(py))?;
     let has_own_format = !can_undo(py, objects, object)?;
     with_shadow(py, objects, object, |shadow, tools| {
-        match shadow.fresh_layouts(tools)?.filter(|_| !has_own_format) {
-            Some(layouts) => objects.types().add_layouts(class, &layouts, &timers),
-            None => objects.types().add_unknown(class),
+        match shadow.fresh_layouts(tools)? {
+            Some(layouts) if !has_own_format => {
+                objects.types().add_layouts(class, &layouts, &timers);
+            }
+            Some(_) | None => objects.types().add_unknown(class),
         }
         shadow.accept();
         Ok(())
@@ -355,7 +366,8 @@ fn with_shadow<'py, T>(
     code: impl FnOnce(&mut Shadow, Tools<'_, 'py>) -> PyResult<T>,
 ) -> PyResult<T> {
     objects.frames().isolate(&object.key, || {
-        let (shapes, plain) = (objects.shapes(), objects.plain());
+        let shapes = objects.shapes();
+        let plain = objects.plain();
         let mut tracked = if let Some(tracked) = object.with_tracking(|it| it.shadow.take()) {
             tracked
         } else {

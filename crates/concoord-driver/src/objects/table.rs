@@ -15,7 +15,6 @@ use pyo3::prelude::*;
 
 use super::backlog::Backlog;
 use super::changed::Changed;
-use super::changes::{self, Switch};
 use super::headers::Headers;
 use super::instance_cache::InstanceCache;
 use super::named_objects::NamedObjects;
@@ -293,17 +292,7 @@ impl Objects {
     /// Returns an object that the running step may change, and marks it as changed. If the object
     /// does not exist, the result has no instance.
     pub(crate) fn change(&self, py: Python<'_>, key: &Key) -> PyResult<Arc<Object>> {
-        let is_first = Switch::is_on() && self.changed.get(key).is_none();
         let object = self.keep_changed(py, key);
-        if Switch::is_on() {
-            object.with_tracking(|it| {
-                it.is_untouched = false;
-                it.is_saved = false;
-            });
-        }
-        if is_first {
-            changes::begin(py, self, &object)?;
-        }
         if !object.is_unloadable() {
             self.take_back(&object);
         }

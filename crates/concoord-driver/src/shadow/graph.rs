@@ -76,8 +76,8 @@ impl State {
 
     /// Returns the nodes that are keys of this dict, or elements of this set.
     pub(super) fn keys(&self) -> impl Iterator<Item = Place> {
-        let parts = self.parts.iter().enumerate();
-        parts.filter_map(|(at, part)| part.link.filter(|_| self.shape.has_key_at(at)))
+        let keys = self.parts.iter().enumerate().filter(|(at, _)| self.shape.has_key_at(*at));
+        keys.filter_map(|(_, part)| part.link)
     }
 }
 
@@ -103,8 +103,14 @@ pub(super) struct Graph {
 
 impl Graph {
     pub(super) fn new(tools: Tools<'_, '_>, root: &Any<'_>) -> PyResult<Self> {
-        let (nodes, free, fresh) = Default::default();
-        let mut graph = Self { nodes, places: Places::default(), free, fresh, walk: 0, reached: 0 };
+        let mut graph = Self {
+            nodes: Vec::new(),
+            places: Places::default(),
+            free: Vec::new(),
+            fresh: Vec::new(),
+            walk: 0,
+            reached: 0,
+        };
         graph.add(tools, root)?;
         Ok(graph)
     }

@@ -95,7 +95,8 @@ fn apply(py: Python<'_>, parts: &mut Vec<Part>, splices: &[ItemSplice]) {
 }
 
 fn inverse(splices: Vec<ItemSplice>) -> Vec<ItemSplice> {
-    let (mut all_removed, mut all_inserted) = (0, 0);
+    let mut all_removed = 0;
+    let mut all_inserted = 0;
     let invert = |ItemSplice { at, removed, inserted }| {
         let at = at + all_removed - all_inserted;
         all_removed += removed.len();

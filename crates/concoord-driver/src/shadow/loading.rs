@@ -71,7 +71,8 @@ fn to_try(
 ) -> Option<Vec<Place>> {
     let mut tried = Vec::new();
     for place in places {
-        let (mut is_due, mut may_fail) = (is_untried(place), false);
+        let mut is_due = is_untried(place);
+        let mut may_fail = false;
         let is_whole = graph.visit_below(place, |node| {
             is_due |= node.is_fresh;
             // A mutable key has its own `__hash__`.

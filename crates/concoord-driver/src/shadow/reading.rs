@@ -4,7 +4,7 @@
 //! addresses in a dict or a list. Taking a reference to each value, as the safe interface does,
 //! would fetch all values from memory.
 
-#![expect(unsafe_code, reason = "the safe interface has no borrowed items, and no descriptors")]
+#![expect(unsafe_code, reason = "the safe interface has no borrowed items")]
 
 use std::ops::Range;
 use std::ptr::null_mut;
@@ -12,7 +12,7 @@ use std::ptr::null_mut;
 use concoord_pickle::patched::Collection;
 use concoord_pickle::{Splice, splices};
 use foldhash::HashSet;
-use pyo3::exceptions::{PyAttributeError, PyTypeError};
+use pyo3::exceptions::PyAttributeError;
 use pyo3::ffi;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList};
@@ -23,37 +23,6 @@ use crate::python::host::Any;
 
 /// Fewer unchanged parts than this between two changes are written again.
 const RUN_PARTS: usize = 4;
-
-/// A slot of a class, or a similar descriptor, with the C function of its `__get__`.
-pub(super) struct Descriptor {
-    object: Py<PyAny>,
-    get: ffi::descrgetfunc,
-}
-
-impl FromPyObject<'_, '_> for Descriptor {
-    type Error = PyErr;
-
-    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
-        // SAFETY: the type is alive, and this slot has either null or a `descrgetfunc`.
-        let get = unsafe {
-            let slot = ffi::PyType_GetSlot(object.get_type_ptr(), ffi::Py_tp_descr_get);
-            std::mem::transmute::<*mut std::ffi::c_void, Option<ffi::descrgetfunc>>(slot)
-        };
-        let get = get.ok_or_else(|| PyTypeError::new_err("a descriptor needs __get__"))?;
-        Ok(Self { object: object.to_owned().unbind(), get })
-    }
-}
-
-impl Descriptor {
-    fn read<'py>(&self, value: &Any<'py>) -> PyResult<Any<'py>> {
-        // SAFETY: `get` belongs to the type of `object`. It checks the type of `value`, and returns
-        // a new reference, or null with an exception.
-        unsafe {
-            let found = (self.get)(self.object.as_ptr(), value.as_ptr(), null_mut());
-            Bound::from_owned_ptr_or_err(value.py(), found)
-        }
-    }
-}
 
 pub(super) enum Difference<'py> {
     None,
@@ -80,7 +49,8 @@ impl<'py> Reader<'py> {
 
     /// Whether the value of a node differs from the node. False for an opaque value.
     pub(super) fn differs(&mut self, py: Python<'py>, node: &Node) -> bool {
-        let (value, State { shape, parts, .. }) = (node.value.bind(py), &node.state);
+        let value = node.value.bind(py);
+        let State { shape, parts, .. } = &node.state;
         // Reading an `OrderedDict` hashes its keys, which may fail while they are changed.
         !shape.is_opaque()
             && !shape.is_fixed()
@@ -146,7 +116,10 @@ impl<'py> Reader<'py> {
             }
         }
         self.addresses.extend(self.held.iter().map(Bound::as_ptr));
-        match shape.collection.filter(|_| shape.read_items.is_none()) {
+        if shape.read_items.is_some() {
+            return Ok(());
+        }
+        match shape.collection {
             Some(Collection::Dict) => self.read_dict(value.cast()?),
             Some(Collection::List) => self.read_list(value.cast()?),
             Some(Collection::Set | Collection::FrozenSet | Collection::Tuple) => {
@@ -161,7 +134,9 @@ impl<'py> Reader<'py> {
     }
 
     fn read_dict(&mut self, dict: &Bound<'py, PyDict>) {
-        let (mut position, mut key, mut item) = (0, null_mut(), null_mut());
+        let mut position = 0;
+        let mut key = null_mut();
+        let mut item = null_mut();
         // SAFETY: this is a dict, and nothing changes it during the loop.
         while unsafe {
             ffi::PyDict_Next(dict.as_ptr(), &raw mut position, &raw mut key, &raw mut item)

@@ -48,7 +48,10 @@ fn rehash(
                 .visit_below(key, |it| is_found |= refilled.contains(&it.value.as_ptr().addr()))
                 || is_found)
     };
-    for place in reached.iter().filter(|_| !refilled.is_empty()) {
+    if refilled.is_empty() {
+        return Ok(());
+    }
+    for place in reached {
         let Node { value, state, .. } = &graph[*place];
         if state.shape.is_mutable && state.keys().any(has_changed) {
             let parts = state.parts.iter().map(|it| &it.value).collect();

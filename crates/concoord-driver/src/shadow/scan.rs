@@ -35,8 +35,15 @@ pub(super) fn run(
     journal: &mut Journal,
 ) -> PyResult<Found> {
     for _ in 0..WALKS_MAX {
-        let (reader, found, inner, pending) = Default::default();
-        let mut walk = Walk { tools, graph, journal, reader, found, inner, pending };
+        let mut walk = Walk {
+            tools,
+            graph,
+            journal,
+            reader: Reader::default(),
+            found: Found::default(),
+            inner: InnerValues::default(),
+            pending: Vec::new(),
+        };
         walk.run()?;
         let Walk { found, inner, .. } = walk;
         let shared = inner.into_shared(tools.py, graph);

@@ -9,7 +9,7 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedStr;
 use pyo3::types::PyType;
 
-use super::reading::Descriptor;
+use super::descriptor::Descriptor;
 use crate::python::cells::Exclusive;
 use crate::python::host::{Any, ShadowHost};
 

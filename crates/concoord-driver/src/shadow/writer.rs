@@ -103,7 +103,10 @@ impl Stored {
         self.splices += patch.splices();
         let patch = patch.into_bytes();
         self.patch_bytes += patch.len();
-        Ok((self.splices <= SPLICES_MAX && self.patch_bytes <= self.first_bytes).then_some(patch))
+        if self.splices > SPLICES_MAX || self.patch_bytes > self.first_bytes {
+            return Ok(None);
+        }
+        Ok(Some(patch))
     }
 }
 
@@ -151,7 +154,8 @@ impl<'a, 'py> Writer<'a, 'py> {
         let number = self.number(place);
         let state = &self.graph[place].state;
         if let [Change::Whole(old), ..] = changes
-            && let (Some(old_pair), Some(pair)) = (&old.pickle, &state.pickle)
+            && let Some(old_pair) = &old.pickle
+            && let Some(pair) = &state.pickle
             && old.links().eq(state.links())
         {
             let pair = pair.as_bytes(py);
@@ -162,11 +166,10 @@ impl<'a, 'py> Writer<'a, 'py> {
             return Ok(());
         }
         let of_items = changes.iter().map(|change| match change {
-            Change::Items(splices) => Some(splices),
-            Change::Whole(_) => None,
+            Change::Items(splices) if has_own_items(state) => Some(splices),
+            Change::Items(_) | Change::Whole(_) => None,
         });
-        let Some(all) = of_items.collect::<Option<Vec<_>>>().filter(|_| has_own_items(state))
-        else {
+        let Some(all) = of_items.collect::<Option<Vec<_>>>() else {
             self.pending.push_back(place);
             return Ok(());
         };
@@ -266,7 +269,8 @@ impl<'a, 'py> Writer<'a, 'py> {
         let py = value.py();
         let reduction = value.call_method1(intern!(py, "__reduce_ex__"), (PROTOCOL,))?;
         let reduction = reduction.cast_into::<PyTuple>()?;
-        let (create, arguments) = (reduction.get_item(0)?, reduction.get_item(1)?);
+        let create = reduction.get_item(0)?;
+        let arguments = reduction.get_item(1)?;
         self.referred.clear();
         if create.is(NEW_OBJECT.import(py, "copyreg", "__newobj__")?) {
             let arguments = arguments.cast_into::<PyTuple>()?;
@@ -280,7 +284,9 @@ impl<'a, 'py> Writer<'a, 'py> {
         }
         head.created();
         let state = &self.graph[place].state;
-        if let Some(collection) = state.shape.collection.filter(|_| has_own_items(state)) {
+        if let Some(collection) = state.shape.collection
+            && has_own_items(state)
+        {
             self.items(place, collection, [head, items, tail])?;
         }
         if let Some(state) = reduction.iter().nth(2).filter(|state| !state.is_none()) {
