@@ -109,10 +109,9 @@ def check_sendable(objects: ClassObjects, rows: dict[str, Fields]) -> None:
 
     This encodes the rows, so a worker calls it only after the encoding of a page has failed.
     """
-    if _can_send(rows, None):
-        return
     for name, fields in rows.items():
-        _read_each(objects, [name], functools.partial(_checked, fields))
+        if not _can_send(fields, None):
+            _read_each(objects, [name], functools.partial(_checked, fields))
 
 
 def _read_each(
