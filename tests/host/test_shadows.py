@@ -400,6 +400,18 @@ def test_undo_gives_a_changed_key_its_hash_back(cls, is_put_back):
     assert cls(1) in stored.root.values
 
 
+def test_undo_spares_a_loop_over_keys_whose_hashes_are_right():
+    cells = dict.fromkeys(map(Cell, range(4)))
+    del cells[Cell(0)]
+    stored = Stored(large(cells=cells))
+    seen = []
+    for cell in cells:
+        cell.note = "undone"
+        stored.shadow.undo()
+        seen.append(cell.number)
+    assert seen == [1, 2, 3]
+
+
 def test_separate_rows_of_an_array_that_is_not_stored_are_no_views():
     stored = Stored(large(rows=list(np.eye(3)), columns=list(np.eye(3).T)))
     assert stored.load().rows[1].tolist() == [0, 1, 0]

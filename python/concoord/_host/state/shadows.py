@@ -34,7 +34,11 @@ class ShadowHost:
             shapes.refill(value, cls, parts)
 
     def rehash(self, value: Any, cls: type, parts: list[Any]) -> None:
-        """Empty a dict or a set and refill it, so that it hashes its keys again."""
+        """Empty a dict or a set and refill it, if the hashes that it has stored are outdated."""
+        # Spare a loop over it if possible. A copy keeps the stored hashes, and a list does not.
+        with Apart(), Separate(self._name):
+            if cls in {dict, set} and set(value) == set(list(value)):  # noqa: C414 - see above
+                return
         bases = collections.OrderedDict, dict, set
         base: Any = next(it for it in bases if issubclass(cls, it))
         base.clear(value)
