@@ -28,18 +28,24 @@ pub struct Splice {
 #[must_use]
 pub fn splices<T: Eq + Hash>(old: &[T], new: &[T], run: usize) -> Vec<Splice> {
     let prefix = common_prefix(old, new);
-    let (mut old, mut new) = (old.split_at(prefix).1, new.split_at(prefix).1);
+    let mut old = old.split_at(prefix).1;
+    let mut new = new.split_at(prefix).1;
     let suffix = common_suffix(old, new);
-    (old, new) = (old.split_at(old.len() - suffix).0, new.split_at(new.len() - suffix).0);
-    let (mut old_at, mut new_at) = (prefix, prefix);
+    old = old.split_at(old.len() - suffix).0;
+    new = new.split_at(new.len() - suffix).0;
+    let mut old_at = prefix;
+    let mut new_at = prefix;
     let mut found = Vec::new();
     while !old.is_empty() || !new.is_empty() {
         let (removed, inserted) = next_run(old, new, run).unwrap_or((old.len(), new.len()));
         found.push(Splice { old: old_at..old_at + removed, new: new_at..new_at + inserted });
-        (old, new) = (old.split_at(removed).1, new.split_at(inserted).1);
+        old = old.split_at(removed).1;
+        new = new.split_at(inserted).1;
         let equal = common_prefix(old, new);
-        (old, new) = (old.split_at(equal).1, new.split_at(equal).1);
-        (old_at, new_at) = (old_at + removed + equal, new_at + inserted + equal);
+        old = old.split_at(equal).1;
+        new = new.split_at(equal).1;
+        old_at += removed + equal;
+        new_at += inserted + equal;
     }
     found
 }
@@ -47,7 +53,8 @@ pub fn splices<T: Eq + Hash>(old: &[T], new: &[T], run: usize) -> Vec<Splice> {
 /// Returns where a near run of `run` equal items begins in each sequence.
 fn next_run<T: Eq + Hash>(old: &[T], new: &[T], run: usize) -> Option<(usize, usize)> {
     WINDOWS.into_iter().find_map(|window| {
-        let (old_runs, new_runs) = (old.windows(run).take(window), new.windows(run).take(window));
+        let old_runs = old.windows(run).take(window);
+        let new_runs = new.windows(run).take(window);
         // Values are replaced more often than they move. This also keeps the sequences in step
         // where they repeat themselves, as an array of zeros does.
         let in_place = old_runs.clone().zip(new_runs.clone()).position(|(old, new)| old == new);
@@ -125,7 +132,8 @@ mod tests {
 
     #[test]
     fn wholly_different_sequences_take_one_splice() {
-        let (old, new) = (Vec::from_iter(0..100_000), Vec::from_iter(100_000..200_001));
+        let old = Vec::from_iter(0..100_000);
+        let new = Vec::from_iter(100_000..200_001);
         assert_eq!(splices(&old, &new, 3), [Splice { old: 0..100_000, new: 0..100_001 }]);
     }
 }

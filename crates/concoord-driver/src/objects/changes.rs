@@ -358,7 +358,7 @@ fn return_to_record(py: Python<'_>, objects: &Objects, object: &Object) -> PyRes
 }
 
 /// Lends the shadow of an object to `code`, which may run hooks of the user's classes. An object
-/// without a shadow gets that of an object without a record.
+/// without a shadow gets an empty shadow, as if the object had no record.
 fn with_shadow<'py, T>(
     py: Python<'py>,
     objects: &Objects,

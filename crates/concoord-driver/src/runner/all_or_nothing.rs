@@ -57,7 +57,7 @@ pub(crate) fn run<T>(
     (undo::with_savepoint(py, runner, Owner::Call, with_save, is_undone), ending.get())
 }
 
-/// Returns the objects that the outermost savepoint covers, except those that are about to go.
+/// Returns the objects that the outermost savepoint covers, unless their removal is pending.
 fn to_save(runner: &Runner) -> Vec<Arc<Object>> {
     let mut objects = runner.savepoints.objects();
     objects.retain(|object| !runner.removals.contains(&object.key));

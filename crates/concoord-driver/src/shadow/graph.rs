@@ -198,7 +198,7 @@ impl Graph {
         self[place].walk == self.walk
     }
 
-    /// Returns the places of all nodes, also of those that the last walk has not reached.
+    /// Returns the places of all nodes, whether the last walk has reached them or not.
     pub(super) fn all(&self) -> Vec<Place> {
         let places = (1..).filter_map(NonZeroU32::new).map(Place);
         places.zip(&self.nodes).filter_map(|(place, node)| node.as_ref().map(|_| place)).collect()

@@ -63,7 +63,7 @@ impl Trials {
     }
 }
 
-/// Returns those of the nodes that need a trial; `None` if one may be part of a cycle.
+/// Returns the nodes that need a trial; `None` if any node may be part of a cycle.
 fn to_try(
     graph: &Graph,
     places: impl Iterator<Item = Place>,

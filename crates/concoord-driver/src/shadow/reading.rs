@@ -1,4 +1,4 @@
-//! Compares the parts of one value with those that its node lists.
+//! Compares the present parts of one value with the parts that its node lists.
 //!
 //! A large object spends almost all the time of a write here. So this module reads only the
 //! addresses in a dict or a list. Taking a reference to each value, as the safe interface does,

@@ -141,7 +141,7 @@ fn with_holders(graph: &Graph, reached: &[Place], mut replaced: PlaceSet) -> Pla
 /// patched record, in which each node that stays is a persistent id.
 fn replace_by_copies(tools: Tools<'_, '_>, graph: &mut Graph, replaced: &PlaceSet) -> PyResult<()> {
     let py = tools.py;
-    // The root has the number 0. Then come the replaced nodes, and last those that stay.
+    // The root has the number 0. Then come the replaced nodes, and last the nodes that stay.
     let mut numbered = replaced.clone();
     let mut number = |place: &Place| numbered.insert_full(*place).0 as u32 + 1;
     let mut record = Patch::first();

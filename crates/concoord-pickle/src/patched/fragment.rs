@@ -8,7 +8,7 @@ pub struct Fragment(Vec<u8>);
 
 /// A built-in container of Python.
 #[derive(Clone, Copy, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the names are those of Python's classes")]
+#[expect(missing_docs, reason = "each variant is named after its Python class")]
 pub enum Collection {
     Dict,
     FrozenSet,

@@ -40,7 +40,10 @@ impl<'a> Nodes<'a> {
                 Entry::Pickled { number, links, pair } => (number, Form::Pickled { links }, pair),
                 Entry::Splice { number, at, removed, inserted } => {
                     splices += 1;
-                    let node = nodes.get(number).filter(|_| splices <= SPLICES_MAX)?;
+                    if splices > SPLICES_MAX {
+                        return None;
+                    }
+                    let node = nodes.get(number)?;
                     let pieces = match spliced.remove(&number) {
                         Some(pieces) => pieces,
                         None => Pieces::of(node)?,

@@ -79,7 +79,8 @@ fn splices_count_items_across_pieces() {
     let mut patch = Patch::first();
     patch.build(0, &container(Collection::List, |items| *items = ints(0..70_000)));
     for round in 0..500 {
-        let (at, removed) = (round * 7919 % (expected.len() - 300), round % 300);
+        let at = round * 7919 % (expected.len() - 300);
+        let removed = round % 300;
         let inserted = -(round as i64 % 290)..0;
         patch.splice(0, at, removed, ints(inserted.clone()).as_bytes());
         expected.splice(at..at + removed, inserted);

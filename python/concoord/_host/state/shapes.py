@@ -59,7 +59,7 @@ class Shape(NamedTuple):
     """Which of the descriptors is that of `__dict__`."""
     unset: object = layouts.UNSET
     collection: type | None = None
-    """The built-in container whose items are like those of the value."""
+    """The built-in container that holds its items in the same way, as `list` for a deque."""
     read_items: Callable[[Any], Iterable[Any]] | None = None
     """Reads the items, if the driver can't. In a mapping, each key comes before its value."""
 
