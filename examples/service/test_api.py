@@ -77,6 +77,7 @@ def buy(web: httpx.Client, show: str, seat: int, user: dict[str, str]) -> Ticket
     return Ticket(**web.put(f"{show}/seats/{seat}/order", headers=user).raise_for_status().json())
 
 
+@pytest.mark.long
 def test_repeated_purchase_is_paid_once_although_the_leader_dies(
     cluster: Cluster, web: httpx.Client, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -101,12 +102,14 @@ def test_address_has_one_user(web: httpx.Client) -> None:
     assert sorted(reply.status_code for reply in replies) == [204, 409, 409]
 
 
+@pytest.mark.long
 def test_workers_share_the_limit_of_logins(web: httpx.Client) -> None:
     sign_up(web, "cy")
     replies = [web.post("/logins", json=credentials("cy", "forgotten")) for _ in range(5)]
     assert [reply.status_code for reply in replies] == [401] * 4 + [429]
 
 
+@pytest.mark.long
 def test_removed_user_stays_removed(web: httpx.Client) -> None:
     show, di = announce(web, "ballet"), sign_up(web, "di")
     buy(web, show, 1, di)
@@ -116,6 +119,7 @@ def test_removed_user_stays_removed(web: httpx.Client) -> None:
     assert web.post(f"{show}/chat", json={"text": "hello"}, headers=di).status_code == 401
 
 
+@pytest.mark.long
 def test_my_orders_come_in_pages_with_the_newest_first(web: httpx.Client) -> None:
     show, eve = announce(web, "circus"), sign_up(web, "eve")
     for seat in range(1, 22):

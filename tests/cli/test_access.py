@@ -35,7 +35,7 @@ def machine() -> Iterator[Machine]:
 
 @pytest.mark.parametrize("home", ["true", "chmod 555 {0}", "mount --bind -o ro {0} {0}"])
 @pytest.mark.parametrize("commands", [(FIRST, SECOND, SUDO_JOIN), (SUDO_FIRST, SECOND)])
-@pytest.mark.long_after(1)
+@pytest.mark.long
 def test_tutorial_works_with_sudo_in_an_empty_or_read_only_home_folder(
     machine: Machine, home: str, commands: tuple[str, ...]
 ) -> None:
@@ -52,7 +52,7 @@ def test_tutorial_works_with_sudo_in_an_empty_or_read_only_home_folder(
 
 
 @pytest.mark.parametrize("sudo", ["", "sudo"])
-@pytest.mark.long_after(1)
+@pytest.mark.long
 def test_second_user_needs_a_token(machine: Machine, sudo: str) -> None:
     machine.start("ann", f"{sudo} {FIRST} --data-dir data --audit-log audit")
     machine.run("ann", "concoord snapshot save backup")
@@ -78,6 +78,7 @@ def test_folder_of_another_user_is_not_used_for_sockets(machine: Machine) -> Non
     assert machine.run("bob", f"ls {SOCKETS}") == ""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("sudo", ["", "sudo"])
 def test_socket_belongs_to_the_caller_and_is_replaced_after_a_kill(
     machine: Machine, sudo: str
@@ -155,6 +156,7 @@ done
 """
 
 
+@pytest.mark.long
 def test_packets_between_three_hosts_contain_no_data_and_no_secret(machine: Machine) -> None:
     machine.run("root", NETWORK)
     capture = "tcpdump -i switch -Z root --immediate-mode -U -B 65536 -w packets.pcap 2>&1"

@@ -94,11 +94,13 @@ def lose_all_hosts(bank, count):
     assert found[0] < found[-1] >= sum(it < lost_at - 0.3 - 3 for it in times)
 
 
+@pytest.mark.long
 def test_each_point_restores_after_the_loss_of_all_hosts(tmp_path):
     with Bank(tmp_path / "old", size=3) as bank:
         lose_all_hosts(bank, 4)
 
 
+@pytest.mark.long
 def test_empty_replicas_wait_for_the_restore_of_their_archive(bank, tmp_path):
     bank["a"].book(1)
     bank.archived()
@@ -177,6 +179,7 @@ def test_restored_copy_writes_beside_the_original(bank, tmp_path):
             assert each.saved("a")["balance"] == balance
 
 
+@pytest.mark.long
 def test_restore_needs_the_key_keeps_existing_data_and_can_pause_queues(bank):
     bank.ask("upgrade", JOBS)
     bank["a"].transfer("b", 1, 0)

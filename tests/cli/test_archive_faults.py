@@ -40,6 +40,7 @@ def is_download(request):
     return request.command == "GET" and bool(request.key)
 
 
+@pytest.mark.long
 def test_errors_of_the_provider_cost_no_finished_part(bucket, tmp_path):
     attempts = collections.Counter()
 
@@ -62,6 +63,7 @@ def test_errors_of_the_provider_cost_no_finished_part(bucket, tmp_path):
     assert not any(command == "DELETE" for command, _ in attempts)
 
 
+@pytest.mark.long
 def test_bucket_with_object_lock_gets_checksums(bucket, tmp_path):
     def refuse_without_checksum(request):
         if request.command == "PUT" and "x-amz-checksum-sha256" not in request.headers:
@@ -76,6 +78,7 @@ def test_bucket_with_object_lock_gets_checksums(bucket, tmp_path):
         assert bank.saved("a", "--path=balance") == 101
 
 
+@pytest.mark.long
 def test_file_that_cannot_be_read_is_not_called_damaged(bucket, tmp_path):
     bucket.refusal = lambda request: is_download(request) and (403, "AccessDenied")
     with Bank(tmp_path / "bank", url=URL) as bank:
@@ -97,6 +100,7 @@ def test_keys_of_another_provider_may_have_any_form(bucket, tmp_path):
     assert bucket.key_ids == {"id"}
 
 
+@pytest.mark.long
 def test_new_leader_that_cannot_read_the_last_point_uploads_a_full_one(bucket, tmp_path):
     with Bank(tmp_path / "bank", url=URL) as bank:
         bank.open()
@@ -215,6 +219,7 @@ def test_profile_names_the_certificate_authorities(monkeypatch, tmp_path, words)
         assert server.key_ids == {"id"}
 
 
+@pytest.mark.long
 def test_new_leader_continues_the_chain(tmp_path):
     with Bank(tmp_path / "bank", size=3, interval=1) as bank:
         bank.open()
@@ -232,6 +237,7 @@ def test_new_leader_continues_the_chain(tmp_path):
         assert "can be restored" in bank.output("archive", "verify", bank.url)
 
 
+@pytest.mark.long
 def test_follower_reports_a_folder_that_is_not_the_leaders(tmp_path):
     with Bank(tmp_path / "bank", interval=0) as bank:
         bank.open("--archive", bank.url, "--archive-interval=0.3")

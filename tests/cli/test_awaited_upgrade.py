@@ -117,6 +117,7 @@ def writing(order):
         thread.join()
 
 
+@pytest.mark.long
 def test_rolling_update_and_one_upgrade_change_a_package(tmp_path):
     with Hosts(tmp_path, 3) as hosts:
         order = hosts.connect().get(Order, "a")
@@ -148,6 +149,7 @@ def test_rolling_update_and_one_upgrade_change_a_package(tmp_path):
         assert "shop.Order" in hosts.output("export", "--backup", "concoord-backups/converted-1")
 
 
+@pytest.mark.long
 def test_rollout_to_different_versions_stops_and_can_be_undone(tmp_path):
     with Hosts(tmp_path, 3) as hosts:
         db = hosts.connect()
@@ -224,6 +226,7 @@ def test_upgrade_repeats_no_calls_while_a_voter_is_still_loading_the_old_code(tm
         assert order.sizes() == [0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.long)])
 def test_hosts_that_were_updated_at_once_convert_like_a_folder(tmp_path, size):
     with Hosts(tmp_path, size) as hosts:

@@ -300,6 +300,7 @@ def test_comment_silences_a_note(capsys):
     assert (main(["shop.Shop"]), capsys.readouterr().err) == (0, "")
 
 
+@pytest.mark.long
 def test_our_classes_have_no_notes(capsys, monkeypatch):
     monkeypatch.syspath_prepend(EXAMPLES / "box_office")
     names = [

@@ -41,6 +41,7 @@ def add(cluster: Cluster, name: str) -> int:
     return int(cluster.ask("call", "--class=shop.Cart", f"--name={name}", "add", "[1]"))
 
 
+@pytest.mark.long
 def test_large_source_fills_a_cluster_without_classes(project: Project, cluster: Cluster):
     project.output(OPEN + FILL)
     cluster.start(COUNTER, 2)
@@ -56,6 +57,7 @@ def test_large_source_fills_a_cluster_without_classes(project: Project, cluster:
     cluster.compare()
 
 
+@pytest.mark.long
 def test_many_small_items_are_refused_above_the_memory_quota(project, cluster):
     fill = "db.get(concoord.proxy.Map, 'm').update({str(n): n for n in range(10_000)})"
     project.output(OPEN + "import concoord.proxy\n" + fill)
@@ -68,6 +70,7 @@ def test_many_small_items_are_refused_above_the_memory_quota(project, cluster):
     assert cluster.ask("call", "getvalue") == "0\n"
 
 
+@pytest.mark.long
 def test_code_that_the_replicas_cannot_run_changes_nothing(project, cluster, monkeypatch):
     tea = Tea(project, monkeypatch)
     project.write("shop.py", "import tea\n" + SHOP)
@@ -108,6 +111,7 @@ def test_restore_needs_the_key_a_signature_and_room_for_its_backup(cluster: Clus
     assert cluster.ask("call", "getvalue") == "2\n"
 
 
+@pytest.mark.long
 def test_leader_that_is_killed_during_the_upload_does_not_stop_it(project, cluster):
     project.output(OPEN + FILL)
     cluster.start(COUNTER, 3)
@@ -123,6 +127,7 @@ def test_leader_that_is_killed_during_the_upload_does_not_stop_it(project, clust
     assert add(cluster, "ada") == 4
 
 
+@pytest.mark.long
 def test_ctrl_c_ends_the_command_also_after_a_conversion(project, cluster):
     project.output(OPEN + "cart.add(1)")
     cluster.start(COUNTER)
@@ -157,6 +162,7 @@ def count_writes(cluster: Cluster) -> int:
     return int(cluster.ask("call", f"--class={COUNTER}", "--name=writes", "getvalue"))
 
 
+@pytest.mark.long
 def test_undo_brings_back_each_answered_write(project, cluster):
     project.output(OPEN + FILL)
     cluster.start(COUNTER, 3)
@@ -173,6 +179,7 @@ def test_undo_brings_back_each_answered_write(project, cluster):
     assert count_writes(cluster) - answered in (0, 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGSTOP])
 def test_cluster_opens_again_and_never_switches_if_the_command_stands_still(project, cluster, how):
     def increment(timeout):
@@ -198,6 +205,7 @@ def test_cluster_opens_again_and_never_switches_if_the_command_stands_still(proj
     assert cluster.ask("call", "getvalue") == "1\n"
 
 
+@pytest.mark.long
 def test_queues_are_paused_until_the_printed_command(project, cluster):
     project.output(OPEN + "db.jobs('my mail').start('send')")
     assert project.command("snapshot", "save", "saved", "-b", "./data").returncode == 0

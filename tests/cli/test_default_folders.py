@@ -68,6 +68,7 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Host]:
         yield host
 
 
+@pytest.mark.long
 def test_each_set_of_classes_keeps_its_own_data_on_the_same_ports(host: Host) -> None:
     for name, suffix, total in [
         ("bank.Account", "", "5"),
@@ -148,6 +149,7 @@ def test_replica_that_starts_before_its_cluster_waits_to_learn_where_the_data_is
     assert host.folders() == ["14000", "14001"]
 
 
+@pytest.mark.long_after(2)
 @pytest.mark.parametrize(
     ("name", "joiner"), [(COUNTER, [COUNTER]), (COUNTER, []), ("-obank.Account", ["-obank"])]
 )
@@ -203,6 +205,7 @@ def test_replica_finds_its_members_whichever_default_folder_it_had(host, name, o
     assert host.log(0).count("NEW CLUSTER") == 2
 
 
+@pytest.mark.long
 def test_copied_folder_of_2_x_is_read_and_a_damaged_one_can_be_avoided(host: Host) -> None:
     host.up(0, MAP, "--data-dir", host.state / "14000")
     host.ask("upgrade", "bank.Account")
@@ -227,6 +230,7 @@ def test_founders_with_one_list_wait_for_no_answer(host: Host, name: str, count:
     assert len(host.folders()) == count
 
 
+@pytest.mark.long
 def test_start_finds_its_folder_without_the_earlier_options(host: Host) -> None:
     host.up(0, COUNTER)
     host.up(1, COUNTER, LOCK, "-w")
@@ -242,6 +246,7 @@ def test_start_finds_its_folder_without_the_earlier_options(host: Host) -> None:
     assert host.folders() == ["14001"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_from_2_x", [False, True])
 def test_folder_is_found_by_added_classes_and_by_former_names(host, is_from_2_x: bool) -> None:
     place = ["--data-dir", host.state / "14000"] if is_from_2_x else []
@@ -275,6 +280,7 @@ def test_folder_of_2_4_is_found_by_any_of_its_classes(host: Host) -> None:
     host.down()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_named", [True, False])
 def test_start_is_refused_if_its_classes_have_their_data_elsewhere(host, is_named: bool) -> None:
     folder = host.folder / "named" if is_named else host.state / "14000"

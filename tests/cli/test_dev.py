@@ -58,6 +58,7 @@ def run_in_new_python(folder: Path, *examples: str) -> None:
     subprocess.run([sys.executable, "-B", "-m", "doctest", "examples.txt"], cwd=folder, check=True)
 
 
+@pytest.mark.long
 @pytest.mark.pages
 def test_tutorial_works_as_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(tmp_path)
@@ -115,6 +116,7 @@ def run_upgrade(dev: Dev, *words: str) -> None:
     until(lambda: subprocess.run(command, cwd=dev.folder, check=False).returncode == 0)
 
 
+@pytest.mark.long
 def test_dev_goes_back_to_earlier_files_unless_they_drop_a_constraint(tmp_path: Path) -> None:
     bank = tmp_path / "bank.py"
 

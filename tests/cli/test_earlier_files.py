@@ -2,12 +2,14 @@
 
 import json
 
+import pytest
 from support.cluster import DURABLE, Cluster
 
 SHOP = "class Shop:\n    def fee(self):\n        return {}\n"
 REFUSAL = "an upgrade has replaced this version of shop.py"
 
 
+@pytest.mark.long
 def test_upgrade_to_an_earlier_version_of_a_file_needs_force(tmp_path):
     with Cluster(tmp_path, DURABLE, "--audit-log=audit", size=3) as cluster:
 

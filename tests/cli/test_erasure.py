@@ -27,6 +27,7 @@ def backup(bank, n=0):
     return file.read_text("latin-1")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("needs_snapshot", [False, True])
 def test_events_and_history_go_on_each_replica_also_on_one_that_returns(tmp_path, needs_snapshot):
     with Bank(tmp_path / "bank", size=3, interval=0) as bank:

@@ -39,6 +39,7 @@ def python(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
     return done
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 @pytest.mark.parametrize("options", [[], ["-n", "2"]], ids=["plain", "xdist"])
 def test_pytest_passes_and_shows_each_finding_once(tmp_path: Path, options: list[str]) -> None:
@@ -76,6 +77,7 @@ def test_warnings_of_local_objects_have_their_own_title(tmp_path: Path) -> None:
     assert "concoord check" not in output
 
 
+@pytest.mark.long
 def test_dev_shows_findings_at_the_start_and_after_a_reload(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(SHOP)
     with Dev(tmp_path, "shop.Shop") as dev:
@@ -115,6 +117,7 @@ def test_orders(concoord_cluster_of):
 """
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_fixture_finds_state_in_a_global(tmp_path: Path) -> None:
     (tmp_path / "orders.py").write_text(ORDERS)
@@ -124,6 +127,7 @@ def test_fixture_finds_state_in_a_global(tmp_path: Path) -> None:
     assert "of orders.Orders differs from the leader's in numbers, after calls of add" in output
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_fixture_names_an_object_that_cannot_be_loaded_again(tmp_path: Path) -> None:
     hook = """
@@ -142,6 +146,7 @@ def test_fixture_names_an_object_that_cannot_be_loaded_again(tmp_path: Path) -> 
     assert "ValueError: no numbers (in its __setstate__" in output
 
 
+@pytest.mark.long
 def test_dev_prints_a_difference_that_a_global_causes(tmp_path: Path) -> None:
     (tmp_path / "orders.py").write_text(ORDERS)
     with Dev(tmp_path, "orders.Orders") as dev:

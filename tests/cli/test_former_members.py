@@ -119,6 +119,7 @@ def test_other_class_starts_at_the_address_of_a_former_member(tmp_path: Path) ->
         start_first(cluster, "-oconcoord.object.lock.Lock")
 
 
+@pytest.mark.long
 def test_two_new_hosts_wait_for_the_third_one_with_the_data(tmp_path: Path) -> None:
     with Cluster(tmp_path, DURABLE, NEVER_ALONE, COUNTER, size=3) as cluster:
         cluster.serve(range(3))

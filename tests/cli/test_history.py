@@ -255,6 +255,7 @@ def check_gateway(api: Api) -> None:
     assert api.ask("GET", "history?class=Other") == "404 not-found"
 
 
+@pytest.mark.long
 def test_kill_loses_and_repeats_nothing_on_either_side_of_a_checkpoint(tmp_path: Path) -> None:
     with Cluster(1, [TenCounter, Notebook], durable=True) as cluster:
         (replica,) = cluster.replicas
@@ -319,6 +320,7 @@ def test_all_readers_find_the_replica_with_the_longest_history(cluster) -> None:
     check_longest(cluster.addresses[0], cluster.addresses[1], 2)
 
 
+@pytest.mark.long
 def test_short_history_of_the_leader_is_completed_by_another_replica(cluster) -> None:
     cluster.start(COUNTER, 1, "--history", "256KiB")
     cluster.start(COUNTER, 2)
@@ -343,6 +345,7 @@ def check_longest(address: str, longest: str, count: int) -> None:
     assert (len(page["records"]), page["replica"]) == (count, longest)
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("durable", [False, True])
 def test_history_stays_within_its_limit_and_says_what_is_lost(durable: bool) -> None:
     limit = 256 << 10
@@ -465,6 +468,7 @@ def test_position_from_before_a_restore_is_reported_as_lost(cluster, tmp_path: P
         assert list(concoord.history(values, after=first.position)) == rest
 
 
+@pytest.mark.long
 def test_renamed_class_keeps_its_history(cluster, tmp_path: Path) -> None:
     source = "import concoord\n@concoord.recorded\nclass {}:\n    def add(self, n):\n        pass\n"
     (tmp_path / "shop.py").write_text(source.format("Old"))

@@ -47,6 +47,7 @@ class Hosts(Bank):
         return {(it["address"], it["cause"]) for it in self.status()["health"]["faults"]}
 
 
+@pytest.mark.long
 def test_status_tells_the_failures_that_the_cluster_survives(tmp_path):
     with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts:
         hosts.open()
@@ -65,6 +66,7 @@ def test_status_tells_the_failures_that_the_cluster_survives(tmp_path):
         assert hosts.run("status", "-b", hosts.bootstrap).stdout.startswith("DOWN  ")
 
 
+@pytest.mark.long
 def test_status_waits_until_another_host_may_be_stopped(tmp_path):
     with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts, ThreadPoolExecutor() as threads:
         hosts.open()
@@ -83,6 +85,7 @@ def test_status_waits_until_another_host_may_be_stopped(tmp_path):
         assert "concoord_server" not in hosts.log(2)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seconds", [0, 0.005])
 def test_leader_with_a_slow_worker_hands_over_and_is_named(tmp_path, seconds):
     with Hosts(tmp_path / "hosts", size=3, interval=None) as hosts:
@@ -216,6 +219,7 @@ def test_clock_shows_that_two_replicas_have_drifted_apart(tmp_path):
         assert clocks[behind] < -1 < clocks[ahead]
 
 
+@pytest.mark.long
 def test_reset_brings_the_time_back_after_all_clocks_were_ahead(tmp_path):
     clock = tmp_path / "clock"
     with Hosts(tmp_path / "hosts", size=3) as hosts:
@@ -276,6 +280,7 @@ def test_rule_is_set_again_after_a_reset_if_its_due_time_passes_on_the_way(monke
     assert schedule.define({"every": 1}, now_ms - 5000)
 
 
+@pytest.mark.long
 def test_rule_of_a_schedule_can_be_set_again_after_a_reset(tmp_path, monkeypatch):
     def after_on_a_slow_link(rule, time_ms):
         time.sleep(0.02)
@@ -304,6 +309,7 @@ def test_rule_of_a_schedule_can_be_set_again_after_a_reset(tmp_path, monkeypatch
             schedule.resume()
 
 
+@pytest.mark.long
 def test_status_does_not_blame_the_others_for_a_replica_that_is_cut_off():
     require("root", "nft")
     with concoord.testing.Cluster(durable=True, separate_hosts=True) as cluster:
@@ -318,6 +324,7 @@ def test_status_does_not_blame_the_others_for_a_replica_that_is_cut_off():
         until(lambda: cluster.status()["health"]["faults"] == [expected])
 
 
+@pytest.mark.long
 def test_cut_link_is_named_and_allows_no_force_solo():
     require("root", "nft")
     with concoord.testing.Cluster(durable=True, separate_hosts=True) as cluster:

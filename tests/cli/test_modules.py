@@ -117,6 +117,7 @@ def test_local_objects_take_a_module() -> None:
     assert objects.get(module.Room, "b", size=4).count() == 4
 
 
+@pytest.mark.long
 def test_commands_and_test_clusters_take_modules(project: Project, monkeypatch) -> None:
     (project.folder / "app").mkdir()
     project.write("app/__init__.py", "print('imported')")

@@ -16,6 +16,7 @@ def found(bank, index, *values):
     return [it["name"] for it in bank.json("objects", "find", f"Account.{index}", *values)]
 
 
+@pytest.mark.long
 def test_objects_come_back_on_all_replicas_and_others_keep_their_changes(tmp_path):
     with Bank(tmp_path / "bank", size=3) as bank:
         bank.open()
@@ -98,6 +99,7 @@ def test_each_object_is_restored_whole_or_not_at_all(bank):
     assert found(bank, "by_email") == ["a", "b", "other", "c"]
 
 
+@pytest.mark.long
 def test_objects_that_have_exchanged_unique_keys_come_back_together(tmp_path):
     with Bank(tmp_path / "bank", size=3) as bank:
         bank.open()
@@ -119,6 +121,7 @@ def test_objects_that_have_exchanged_unique_keys_come_back_together(tmp_path):
         assert [bank[name].summary() for name in "abcdef"] == [(101, [1])] * 6
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("damage", [concoord.remove, lambda account: account.wreck()])
 def test_large_object_comes_back_in_parts(bank, damage):
     for amount in range(6):
@@ -210,6 +213,7 @@ def test_records_for_other_code_are_refused(bank):
         client.call("__concoordrestore__", 0, b"", [])
 
 
+@pytest.mark.long
 def test_point_with_the_code_of_a_release_that_was_rolled_back(bank):
     bank.edit("    note: str\n", "    note: str\n    fee: int = 0\n")
     bank.ask("upgrade", ACCOUNT)
@@ -228,6 +232,7 @@ def test_repair_needs_a_time_in_the_past(bank):
     assert "in the future" in bank.repair("Account", "a", "--at=9000-01-01").stderr
 
 
+@pytest.mark.long
 def test_object_with_another_container_than_the_present_code_is_refused(bank):
     bank.edit("self.lock = DLock()", "self.lock = DLock()\n        self.tags = []")
     bank.ask("upgrade", ACCOUNT)

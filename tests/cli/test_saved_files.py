@@ -97,6 +97,7 @@ def test_file_without_a_certificate_is_named():
     assert "binary.der: it has no certificate in the PEM format" in errors
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.heavy
 @pytest.mark.parametrize("form", FORMS)
 def test_source_is_checked_and_gets_its_proxy(form):
@@ -110,6 +111,7 @@ def test_source_is_checked_and_gets_its_proxy(form):
     assert results[0] == results[1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("form", FORMS)
 def test_source_is_hosted_upgraded_and_written_back(cluster, tmp_path, form):
     cluster.checks_classes = True

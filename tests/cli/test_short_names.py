@@ -115,6 +115,7 @@ def test_upgrade_says_that_a_short_name_leaves_its_class(planner):
     assert "the short name Room no longer means inn.Room." in notes
 
 
+@pytest.mark.long
 def test_open_says_that_a_short_name_changes_its_class(project):
     program = "import concoord, diary; concoord.open('./data', diary).close()"
     project.write("diary.py", "class Page: ...")

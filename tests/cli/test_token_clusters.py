@@ -115,6 +115,7 @@ def test_gateway_and_etcd_refuse_the_token_of_another_cluster(
     assert "invalid-token" in metrics
 
 
+@pytest.mark.long
 def test_token_follows_its_data_through_restores_joins_restarts_and_force_solo(
     live: Cluster, other: Cluster, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
@@ -173,6 +174,7 @@ def test_witness_shows_its_status_only_to_a_token_that_names_its_cluster(
     assert not refused.stdout
 
 
+@pytest.mark.long
 def test_folder_is_a_cluster_of_its_own(project: Project, live: Cluster) -> None:
     project.output(OPEN + "cart.add(1)")
     live.start(COUNTER)
@@ -183,6 +185,7 @@ def test_folder_is_a_cluster_of_its_own(project: Project, live: Cluster) -> None
     assert not opens(token, live)
 
 
+@pytest.mark.long
 def test_token_opens_a_running_dev_cluster_although_that_has_its_own_key(
     live: Cluster, tmp_path: Path
 ) -> None:

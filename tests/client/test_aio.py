@@ -122,6 +122,7 @@ def test_call_cancelled_before_it_is_sent_does_not_acquire(shared: Cluster) -> N
     asyncio.run(work())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_awaited", [True, False])
 def test_copy_read_after_watch_plus_changes_is_complete(shared: Cluster, is_awaited: bool) -> None:
     async def write(items: aio.Map, number: int) -> None:

@@ -33,7 +33,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize("name", ["Queue", "PriorityQueue", "DelayQueue"])
-@pytest.mark.long_after(1)
+@pytest.mark.long
 def test_items_of_cancelled_tasks_arrive_exactly_once(cluster: Cluster, name: str) -> None:
     rng = random.Random(name)
     received: list[int] = []

@@ -304,6 +304,7 @@ def test_http_edits_once_for_each_key(db, gateway, name, editor_token):
     assert "/v1/objects/{class}/edit" in api.ask("GET", "openapi.json")["paths"]
 
 
+@pytest.mark.long
 def test_console_edits_only_with_the_right(db, gateway, name, editor_token, old_token):
     def replace(path, text):
         form.get_by_label("Path").fill(path)
@@ -334,6 +335,7 @@ def test_console_edits_only_with_the_right(db, gateway, name, editor_token, old_
     assert db.get(Invoice, name).note == "<b>7</b>"
 
 
+@pytest.mark.long
 def test_each_edit_takes_effect_once_through_failover_and_restart():
     """A repeated edit would fail, because its first run has replaced the expected value."""
     classes = [Settings, Invoice, Customer]

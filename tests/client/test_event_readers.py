@@ -197,6 +197,7 @@ def test_slow_reader_gets_an_error_and_delays_nobody() -> None:
         assert present(quiet) == []
 
 
+@pytest.mark.long
 def test_readers_continue_after_a_kill_a_pause_and_a_restart_of_all_replicas() -> None:
     with (
         Cluster(3, Feed, durable=True) as cluster,

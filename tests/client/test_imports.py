@@ -103,16 +103,19 @@ def test_all_kinds_of_imports_count() -> None:
     }
 
 
+@pytest.mark.long
 def test_package_has_no_import_cycle() -> None:
     # The `CycleError` lists the modules of a cycle.
     graphlib.TopologicalSorter(all_imports()).prepare()
 
 
+@pytest.mark.long
 def test_no_module_imports_a_higher_layer() -> None:
     imports = ((name, used) for name, modules in all_imports().items() for used in modules)
     assert [(name, used) for name, used in imports if rank(used) > rank(name)] == []
 
 
+@pytest.mark.long
 def test_client_imports_nothing_of_the_worker_and_the_worker_no_session() -> None:
     client = loaded_by(
         "import collections, concoord, concoord.aio, concoord.proxy.lock\n"
@@ -239,6 +242,7 @@ print(*sys.modules.keys() - before)
     assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == []
 
 
+@pytest.mark.long
 def test_present_code_takes_only_a_few_modules_from_old_versions() -> None:
     old = "concoord._host.old_versions."
     used = (used for name, used in all_imports().items() if not name.startswith(old))

@@ -59,6 +59,7 @@ for turn in range(150):
 """
 
 
+@pytest.mark.long_after(2)
 @pytest.mark.parametrize(
     ("name", "way", "back"),
     [
@@ -108,6 +109,7 @@ for each in made: each.stop()
 """
 
 
+@pytest.mark.long
 def test_interrupted_with_never_leaves_a_tooz_lock_held(cluster: Cluster) -> None:
     pytest.importorskip("tooz")
     ended = run(TOOZ, cluster.address)
@@ -136,6 +138,7 @@ while looks < 300:
 """
 
 
+@pytest.mark.long
 def test_signal_handler_may_use_everything(cluster: Cluster) -> None:
     ended = run(HANDLER, cluster.address)
     assert (ended.returncode, ended.stderr) == (0, "")
@@ -245,6 +248,7 @@ for each in threads: each.join()
 """
 
 
+@pytest.mark.long
 def test_forked_child_does_not_release_permits_of_its_parent(cluster: Cluster) -> None:
     ended = run(FORKS, cluster.address)
     assert (ended.stdout, ended.stderr) == ("{1} 0\n", "")

@@ -126,6 +126,7 @@ def test_integer_of_numpy_is_a_key_of_a_sorted_dict(db):
     assert diary.items() == [(7, "put"), (8, "next")]
 
 
+@pytest.mark.long
 @pytest.mark.heavy
 def test_cluster_of_version_4_keeps_its_errors():
     with WorkerProcess("members.Member", version=4) as worker:

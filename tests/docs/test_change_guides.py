@@ -165,6 +165,7 @@ def test_class_of_a_folder_is_corrected_migrated_renamed_and_removed() -> None:
     assert "Visits" not in shell("concoord objects -b ./data")
 
 
+@pytest.mark.long
 def test_class_of_a_cluster_is_migrated_and_further_classes_are_added() -> None:
     first, program, migrating, _ = blocks(UPGRADE, "python")
     Path("hits.py").write_text(first)
@@ -181,6 +182,7 @@ def test_class_of_a_cluster_is_migrated_and_further_classes_are_added() -> None:
         shell(f"concoord objects list Schedule -b {cluster.address}")
 
 
+@pytest.mark.long
 def test_migration_reads_the_removed_field_of_a_data_class() -> None:
     cart = blocks(UPGRADE, "python")[-1]
     opening = 'import concoord, shop; cart = concoord.open("./data", shop).get(shop.Cart)'
@@ -191,6 +193,7 @@ def test_migration_reads_the_removed_field_of_a_data_class() -> None:
     assert run_program(opening, "print(cart.items[0].cents)") == "400\n"
 
 
+@pytest.mark.long
 def test_tests_and_typed_program_of_the_guide_to_testing_pass() -> None:
     bank, local, failures, typed = blocks(TEST, "python")
     Path("bank.py").write_text(bank)
@@ -208,12 +211,14 @@ def save_service() -> None:
     Path("test_shop.py").write_text(tests)
 
 
+@pytest.mark.long
 @pytest.mark.heavy
 def test_tests_of_the_service_pass() -> None:
     save_service()
     subprocess.run([sys.executable, "-m", "pytest"], check=True)
 
 
+@pytest.mark.long
 def test_service_sells_tea_and_its_worker_records_the_payment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -232,22 +237,26 @@ def test_service_sells_tea_and_its_worker_records_the_payment(
             until(lambda: '"status":"paid"' in shell(purchase[-1]))
 
 
+@pytest.mark.long
 def test_replica_refuses_the_invalid_model_of_the_page() -> None:
     members, program, _ = blocks(VALUES, "python")
     Path("members.py").write_text(members)
     assert_comments_show([program], run_program(program))
 
 
+@pytest.mark.long
 def test_validator_may_change_a_type_only_if_its_model_turns_the_check_off() -> None:
     Path("blog.py").write_text(BLOG)
     assert run_program(POSTING) == "['tea', 'jam']\nrefused\n"
 
 
+@pytest.mark.long
 def test_object_with_a_value_that_cannot_be_pickled_is_kept_by_its_hooks() -> None:
     Path("readings.py").write_text(blocks(VALUES, "python")[-1])
     assert run_program(REOPENING) == "[21.5]\n"
 
 
+@pytest.mark.long
 def test_check_prints_what_its_page_shows() -> None:
     page = "docs/reference/check.md"
     Path("shop.py").write_text(*blocks(page, "python"))

@@ -292,6 +292,7 @@ def test_tooz_example_holds_its_lock(tmp_path: Path) -> None:
     assert run([example], COUNTER, tmp_path / "example.py") == "one at a time\n"
 
 
+@pytest.mark.long
 def test_each_customer_is_in_one_of_two_clusters() -> None:
     Path("invoices.py").write_text(blocks("docs/tutorial.md", "python")[0])
     (example,) = blocks("docs/limits.md", "python")

@@ -237,6 +237,7 @@ def test_systemd_units_start_three_hosts_and_restore_them_after_their_loss(pods:
     assert (len(ids(pods.status())), pods.run("call getvalue")) == (3, "42\n")
 
 
+@pytest.mark.long
 def test_first_replica_at_a_new_address_joins_the_cluster_of_its_domain(pods: Pods) -> None:
     first = f"{REPLICA} -a $IP -n {pods.domain} --dns-port 5353"
     pods.start("a", first)
@@ -252,6 +253,7 @@ def test_first_replica_at_a_new_address_joins_the_cluster_of_its_domain(pods: Po
     pods.machine.run("ann", f"until {dig} | grep {pods.ips['b']}; do sleep 0.1; done")
 
 
+@pytest.mark.long
 def test_default_data_folder_does_not_depend_on_the_current_folder(pods: Pods) -> None:
     machine = pods.machine
     for folder, value in (("/", "1"), ("/var/tmp", "2")):
@@ -313,6 +315,7 @@ def test_replica_stops_if_it_lacks_the_key_or_an_address_in_the_list(pods: Pods)
     assert "all replicas need the same key" in pods.machine.run("ann", without_key)
 
 
+@pytest.mark.long
 def test_rebuilt_replicas_found_no_cluster(pods: Pods) -> None:
     command = f"{REPLICA} --data-dir data -b a,b"
     for pod in "ab":

@@ -138,6 +138,7 @@ def test_token_is_created_and_revoked_and_the_key_is_replaced(stack, monkeypatch
     assert run_example(PRODUCTION, addresses) == "2\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("page", [SECURITY, PRODUCTION])
 def test_key_is_copied_to_the_other_hosts(page: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("CONCOORD_KEY_FILE", "./first.keys")
@@ -148,6 +149,7 @@ def test_key_is_copied_to_the_other_hosts(page: str, monkeypatch: pytest.MonkeyP
     assert shown == [shell("concoord key show")] * (1 + script.count("ssh "))
 
 
+@pytest.mark.long
 def test_program_finds_the_replica_that_is_a_name_server() -> None:
     # The replica asks the resolver whether the domain has a cluster, so it gets a private network.
     examples = blocks(DNS, "python")
@@ -164,6 +166,7 @@ def test_keys_for_route_53_are_stored(tmp_path: Path, monkeypatch: pytest.Monkey
     assert stored == ["AWS_ACCESS_KEY_ID=ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY=invented"]
 
 
+@pytest.mark.long
 def test_options_for_clouds_and_containers_are_accepted() -> None:
     """Check the words that other tests must replace, and the replica that would need Route 53.
 

@@ -53,6 +53,7 @@ def test_each_example_is_tested() -> None:
     assert {file.stem for file in EXAMPLES.glob("*.py")} == {name.lower() for name in CLASSES}
 
 
+@pytest.mark.long_after(1)
 def test_balance_never_falls_below_zero(make: Callable[[str], Any]) -> None:
     bank = make("Bank")
     assert (bank.open(7), bank.open(7)) == (True, False)

@@ -218,11 +218,13 @@ def test_csv_loader_loads_nothing_of_an_invalid_file(monkeypatch: pytest.MonkeyP
     assert db.count(customer) == 0
 
 
+@pytest.mark.long
 def test_unique_index_with_keep_none_frees_the_address_of_a_closed_account() -> None:
     (index,) = re.findall(r"`(concoord.Index\(.*keep_none.*?\))`", (ROOT / CHANGES).read_text())
     run_program(CLOSED_ACCOUNTS.replace("INDEX", index))
 
 
+@pytest.mark.long_after(2)
 @pytest.mark.parametrize(("heading", "examples"), tasks().items(), ids=list(tasks()))
 def test_task_prints_what_its_comments_say(heading: str, examples: list[str]) -> None:
     Path("customers.csv").write_text(*blocks(CHANGES, "csv"))
@@ -232,6 +234,7 @@ def test_task_prints_what_its_comments_say(heading: str, examples: list[str]) ->
     assert_comments_show(program, python("-c", "\n".join(program + checks)))
 
 
+@pytest.mark.long
 def test_django_project_serves_requests_runs_a_job_and_passes_its_tests() -> None:
     page = "docs/how-to/django.md"
     python("-m", "django", "startproject", "mysite", ".")
@@ -255,6 +258,7 @@ def test_django_project_serves_requests_runs_a_job_and_passes_its_tests() -> Non
     python("-c", DJANGO_REQUESTS_AND_JOB)
 
 
+@pytest.mark.long
 def test_equivalents_of_orm_queries_return_the_expected_results() -> None:
     page = "docs/how-to/from-django.md"
     text = (ROOT / page).read_text().partition("## Read")[2]

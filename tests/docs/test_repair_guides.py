@@ -132,6 +132,7 @@ def test_objects_of_a_list_are_restored(cluster: Cluster) -> None:
     assert {"berlin", "paris", "rome"} <= set(shell(commands(ARCHIVE, "--names")).splitlines())
 
 
+@pytest.mark.long
 def test_archive_fills_a_cluster_with_another_key(
     cluster: Cluster, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -147,6 +148,7 @@ def test_archive_fills_a_cluster_with_another_key(
         assert "4200" in test.ask("export", "Invoices")
 
 
+@pytest.mark.long
 def test_customer_of_a_folder_is_erased() -> None:
     Path("sales.py").write_text(blocks("docs/guide/model.md", "python")[0])
     run_program(
@@ -161,6 +163,7 @@ def test_customer_of_a_folder_is_erased() -> None:
     shell(commands(ERASE, "--events-keep"))
 
 
+@pytest.mark.long
 def test_first_commands_of_troubleshooting_run(tmp_path: Path) -> None:
     project = Project(tmp_path)
     with project.running('import concoord, shop; db = concoord.open("./data", shop)') as program:

@@ -218,6 +218,7 @@ def test_cluster_goes_back_to_a_time_and_undoes_that(hosts: Hosts):
     assert hosts.call("later") is None
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("are_disks_lost", [False, True])
 def test_new_cluster_starts_from_the_archive(hosts: Hosts, are_disks_lost: bool):
     def on_host(n: int, command: str) -> None:
@@ -251,6 +252,7 @@ def test_new_cluster_starts_from_the_archive(hosts: Hosts, are_disks_lost: bool)
     hosts.shell(reset)
 
 
+@pytest.mark.long
 def test_host_is_replaced_at_its_address_and_at_another_one(hosts: Hosts):
     hosts.start_as_in_guide(0, 1, 2)
     first = hosts.member_ids()
@@ -310,6 +312,7 @@ def make_a_mistake(hosts: Hosts) -> str:
     return before
 
 
+@pytest.mark.long
 def test_commands_for_compose_list_the_replicas_and_restore_them(hosts: Hosts):
     def run(command: str, n: int = 0) -> str:
         return hosts.shell(in_container(hosts, command, n))
@@ -342,6 +345,7 @@ def test_commands_for_compose_list_the_replicas_and_restore_them(hosts: Hosts):
     assert hosts.call("show") == ["good"]
 
 
+@pytest.mark.long
 def test_commands_for_kubernetes_shrink_the_cluster_and_restore_it(hosts: Hosts):
     def run(command: str) -> str:
         return hosts.shell(in_container(hosts, command))

@@ -32,6 +32,7 @@ def test_readme_prints_what_it_shows_on_three_replicas(tmp_path: Path) -> None:
         assert_comments_show([calls], run_program(ADDRESSES.sub(dev.bootstrap, calls)))
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 @pytest.mark.default_ports
 def test_demo_continues_after_it_kills_the_leader() -> None:
@@ -77,6 +78,7 @@ def test_page_on_installation_lists_each_extra() -> None:
     assert sorted(listed) == sorted(declared)
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_backup_from_before_an_upgrade_takes_a_folder_back() -> None:
     upgrade, go_back, _ = blocks("docs/guide/releases.md", "console")

@@ -132,6 +132,7 @@ def test_worker_runs_the_jobs_that_the_guide_starts() -> None:
     assert [log.read_text().count(it) for it in ("charging bob", "refunding tea")] == [1, 1]
 
 
+@pytest.mark.long
 def test_tasks_of_the_guide_pass_their_tests() -> None:
     Path("test_billing.py").write_text(save_billing()[-1])
     Path("test_tasks.py").write_text(TESTS_OF_TASKS)
@@ -171,12 +172,14 @@ def test_job_is_dead_at_once_only_of_a_final_failure(raised: str, attempts: int)
     assert (shown["state"], shown["attempt"], len(calls)) == ("dead", attempts, 2)
 
 
+@pytest.mark.long
 def test_readers_of_events_print_what_their_comments_show() -> None:
     wallet, *examples = examples_of("events")
     Path("wallet.py").write_text(wallet)
     run_examples(*examples)
 
 
+@pytest.mark.long
 def test_examples_and_commands_of_locks_and_leases_run() -> None:
     *locks, editing, editor = examples_of("lock")
     run_examples(*locks)

@@ -135,6 +135,7 @@ def test_error_of_a_folder_without_a_replica_has_no_address(project: Project) ->
     assert "100::" not in error
 
 
+@pytest.mark.long
 def test_counter_appears_once_it_is_used(project: Project) -> None:
     def has_counter() -> list[bool]:
         return ["Counter" in output(project, it) for it in ("export", "objects", "classes")]

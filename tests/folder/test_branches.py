@@ -137,13 +137,14 @@ def test_class_of_a_missing_file_runs_from_its_stored_source_if_it_can(project: 
     assert project.output(OPEN + total) == "23"
 
 
+@pytest.mark.long
 def test_class_that_may_have_moved_is_not_left_behind(project: Project) -> None:
     project.output(OPEN + "cart.add(1)")
     (project.folder / "shop.py").rename(project.folder / "store.py")
     assert "--rename shop.Cart=" in project.error(OPEN.replace("shop", "store"))
 
 
-@pytest.mark.long_after(1)
+@pytest.mark.long
 @pytest.mark.parametrize("has_moved", [True, False])
 def test_absent_class_that_may_have_moved_is_not_left_behind(
     project: Project, has_moved: bool
@@ -161,6 +162,7 @@ def test_absent_class_that_may_have_moved_is_not_left_behind(
     assert project.output(program) == ("[1]" if has_moved else "[]")
 
 
+@pytest.mark.long
 def test_earlier_files_drop_no_constraint_without_force(project: Project) -> None:
     plain = SHOP + "class Card:\n    def __init__(self): self.cart = None\n"
     project.write("shop.py", plain)
@@ -185,6 +187,7 @@ def test_earlier_files_drop_no_constraint_without_force(project: Project) -> Non
     assert "goes back to an earlier version of shop.py" in project.python("-c", OPEN).stderr
 
 
+@pytest.mark.long
 def test_conflict_with_a_migration_names_the_backup_from_before_it(project: Project) -> None:
     first = migration(1, "to_cents", "self.items = [100 * it for it in self.items]")
     second = migration(2, "double", "self.items *= 2")
@@ -214,6 +217,7 @@ def test_conflict_with_a_migration_names_the_backup_from_before_it(project: Proj
     assert restore(1) in done.stderr
 
 
+@pytest.mark.long
 def test_code_that_would_lose_values_names_the_option_that_drops_them(project: Project) -> None:
     def branch(field: str, attribute: str) -> str:
         item = f"\n@dataclasses.dataclass\nclass Item:\n    name: str\n    {field}: int = 0\n"
@@ -235,6 +239,7 @@ def test_code_that_would_lose_values_names_the_option_that_drops_them(project: P
     assert "--drop-values" not in project.error(OPEN)
 
 
+@pytest.mark.long
 def test_edits_that_rewrite_objects_displace_no_backup_of_a_migration(project: Project) -> None:
     project.output(OPEN + "cart.add(1)")
     migrated = SHOP + migration(1, "clear", "self.items = []")
@@ -247,6 +252,7 @@ def test_edits_that_rewrite_objects_displace_no_backup_of_a_migration(project: P
     assert project.output(OPEN + "print(cart.show())") == "[1]"
 
 
+@pytest.mark.long
 def test_branch_from_before_a_move_gets_the_options_that_move_back(project: Project) -> None:
     values = "import collections\nItem = collections.namedtuple('Item', 'name')\n"
     values += "Size = collections.namedtuple('Size', 'cm')\n"

@@ -107,6 +107,7 @@ def test_unknown_policy_is_refused() -> None:
             function("127.0.0.1:1", upgrade=True)
 
 
+@pytest.mark.long
 def test_always_installs_beside_another_program_and_never_does_not(project: Project) -> None:
     assert project.output(opened_with("never") + "print(cart.add(1))") == "1"
     project.write("shop.py", EDITED)
@@ -119,6 +120,7 @@ def test_always_installs_beside_another_program_and_never_does_not(project: Proj
         assert other.ask("cart.add(4)") == "new"
 
 
+@pytest.mark.long
 def test_default_installs_beside_another_program_but_goes_back_only_alone(project: Project) -> None:
     with project.running(OPEN) as other:
         assert other.ask("cart.add(1)") == "1"
@@ -141,6 +143,7 @@ def test_default_installs_beside_another_program_but_goes_back_only_alone(projec
     assert project.output(OPEN + "print(cart.add(7))") == "7"
 
 
+@pytest.mark.long
 def test_warning_names_the_option_and_a_command_that_works(project: Project) -> None:
     source = project.folder / "my source"
     source.mkdir()
@@ -174,6 +177,7 @@ for _ in range(2): handlers["pre_run_cell"](None)
     assert "without your edit of shop.py" in second
 
 
+@pytest.mark.long
 def test_slow_upgrade_shows_progress_and_survives_a_kill_of_the_replica(project: Project) -> None:
     project.output(OPEN + "cart.add(1)")
     hold_next_upgrade(project)
@@ -187,6 +191,7 @@ def test_slow_upgrade_shows_progress_and_survives_a_kill_of_the_replica(project:
         assert terminal.process.wait() == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_other_program", [False, True])
 def test_killed_upgrade_is_over(project: Project, has_other_program: bool) -> None:
     with project.running(OPEN) as other:

@@ -28,6 +28,7 @@ def tea(project: Project, monkeypatch: pytest.MonkeyPatch) -> Tea:
     return tea
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("version", ["1.0.1", "1.1.0"])
 def test_values_keep_their_names_up_and_down(project: Project, tea: Tea, version: str) -> None:
     project.output(FILL)
@@ -39,6 +40,7 @@ def test_values_keep_their_names_up_and_down(project: Project, tea: Tea, version
         assert (project.data / f"concoord-open/converted-{number}").exists()
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("module", ["tea", "money"], ids=["directly", "through_own_module"])
 def test_package_that_only_a_method_imports_is_converted(
     project: Project, tea: Tea, module: str
@@ -66,6 +68,7 @@ def test_patch_release_is_converted_only_for_a_changed_class(project: Project, t
     assert "converted the objects to tea 1.0.2" in project.python("-c", SHOW).stderr
 
 
+@pytest.mark.long
 def test_reinstalled_version_is_converted_only_for_a_changed_class(
     project: Project, tea: Tea
 ) -> None:
@@ -87,6 +90,7 @@ def test_reinstalled_version_is_converted_only_for_a_changed_class(
     assert project.output(OPEN + "print(cart.new())") == "PAID"
 
 
+@pytest.mark.long
 def test_killed_folder_repeats_no_call_with_a_reinstalled_class(project: Project, tea: Tea) -> None:
     kill_after_call(project, OPEN, "cart.fill()")
     tea.install_values("1.0.0", CHANGED_TYPES)
@@ -95,6 +99,7 @@ def test_killed_folder_repeats_no_call_with_a_reinstalled_class(project: Project
     assert project.output(SHOW) == FILLED
 
 
+@pytest.mark.long
 def test_moved_classes_are_followed_up_and_down(project: Project, tea: Tea) -> None:
     tea.install("1.0.0", TYPES)
     project.output(FILL)
@@ -106,6 +111,7 @@ def test_moved_classes_are_followed_up_and_down(project: Project, tea: Tea) -> N
     assert project.output(SHOW) == FILLED
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "head",
     [
@@ -135,6 +141,7 @@ def test_earlier_release_drops_only_defaults(project: Project, tea: Tea, head: s
     assert project.output(SHOW) == FILLED
 
 
+@pytest.mark.long
 def test_class_without_an_outline_is_refused_with_a_way_out(project: Project, tea: Tea) -> None:
     lazy = TEA_SHOP.replace("def fill(self):", "def fill(self):\n        __import__('tea.late')")
     lazy = lazy.replace("tea.Status", "tea.late.Status")
@@ -157,6 +164,7 @@ def test_class_without_an_outline_is_refused_with_a_way_out(project: Project, te
     assert project.output(SHOW) == FILLED
 
 
+@pytest.mark.long
 def test_killed_folder_repeats_no_call_with_a_changed_class(project: Project, tea: Tea) -> None:
     project.output(FILL)
     other = "db.get(shop.Cart, 'bob').fill()"
@@ -170,6 +178,7 @@ def test_killed_folder_repeats_no_call_with_a_changed_class(project: Project, te
     )
 
 
+@pytest.mark.long
 def test_open_folder_installs_no_files_with_a_changed_class(project: Project, tea: Tea) -> None:
     with project.running(FILL) as first:
         assert first.ask("cart.show()") == FILLED
@@ -181,6 +190,7 @@ def test_open_folder_installs_no_files_with_a_changed_class(project: Project, te
     assert project.output(SHOW) == FILLED
 
 
+@pytest.mark.long
 def test_backup_is_converted_to_a_patch_release(project: Project, tea: Tea) -> None:
     project.output(FILL)
     assert project.command("snapshot", "save", "saved", "-b", "./data").returncode == 0
@@ -190,6 +200,7 @@ def test_backup_is_converted_to_a_patch_release(project: Project, tea: Tea) -> N
     assert project.output(SHOW.replace("./data", "./new")) == FILLED
 
 
+@pytest.mark.long
 def test_absent_class_returns_after_its_package_has_changed(project: Project, tea: Tea) -> None:
     till = "class Till:\n    def use(self): ...\n"
     project.write("shop.py", TEA_SHOP + till)
@@ -202,6 +213,7 @@ def test_absent_class_returns_after_its_package_has_changed(project: Project, te
     assert project.output(SHOW) == FILLED
 
 
+@pytest.mark.long
 def test_absent_class_is_read_by_the_code_that_wrote_it(project: Project) -> None:
     price = "import dataclasses\n@dataclasses.dataclass(frozen=True, slots=True)\nclass Price:\n"
     till = "class Till:\n    def fill(self): self.price = Price(net=100, tax=19)\n"

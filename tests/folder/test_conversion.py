@@ -136,6 +136,7 @@ def test_class_of_another_branch_is_kept_although_its_package_is_gone(project, t
     assert project.output(OPEN + "print(db.get(shop.Coupon, 'a').is_used)") == "True"
 
 
+@pytest.mark.long
 def test_failed_restores_displace_no_backup(project: Project, tea: Tea) -> None:
     project.output(OPEN + "cart.add(1)")
     assert project.command("restore", "./data", "-b", "./data", "--replace").returncode == 0
@@ -148,6 +149,7 @@ def test_failed_restores_displace_no_backup(project: Project, tea: Tea) -> None:
     assert kept_copies(project) == ["before-restore-1", "before-restore-2"]
 
 
+@pytest.mark.long
 def test_conversions_displace_no_backup_from_before_a_migration(project: Project, tea: Tea) -> None:
     tea.install("2.0.0", "leaf = 1")
     project.write("shop.py", "from tea import leaf" + SHOP)
@@ -161,6 +163,7 @@ def test_conversions_displace_no_backup_from_before_a_migration(project: Project
     assert kept_copies(project) == ["converted-2", "converted-3", "converted-4", "migration-1"]
 
 
+@pytest.mark.long
 def test_edited_module_beside_the_project_is_converted(project: Project, monkeypatch) -> None:
     common = project.folder.with_name(f"{project.folder.name}-common")
     common.mkdir()
@@ -172,6 +175,7 @@ def test_edited_module_beside_the_project_is_converted(project: Project, monkeyp
     assert project.output(OPEN + "cart.add(2); print(cart.show())") == "[100, 2000]"
 
 
+@pytest.mark.long
 def test_folder_opens_after_a_file_that_its_module_reads_was_renamed(project: Project) -> None:
     for name in "rates.txt", "prices.txt":
         project.write(name, "7")
@@ -183,6 +187,7 @@ def test_folder_opens_after_a_file_that_its_module_reads_was_renamed(project: Pr
     assert project.output(SHOW) == "[1, 1]"
 
 
+@pytest.mark.long
 def test_changed_module_without_an_outline_needs_the_last_resort(project: Project, tea) -> None:
     lazy = SHOP.replace(
         "self.items.append(item)", "import units; self.items.append(units.of(item))"
@@ -199,6 +204,7 @@ def test_changed_module_without_an_outline_needs_the_last_resort(project: Projec
     assert project.output(OPEN + "cart.add(2); print(cart.show())") == "[1, -2]"
 
 
+@pytest.mark.long
 def test_values_keep_their_names_although_the_old_code_no_longer_imports(project, tea) -> None:
     project.write("shop.py", "import tea" + VALUES)
     project.output(OPEN + "cart.fill()")
@@ -214,6 +220,7 @@ def test_values_keep_their_names_although_the_old_code_no_longer_imports(project
     assert project.output(SHOW) == str(((1, 2, 3, 4, 5, 6), "RED", True, price, note))
 
 
+@pytest.mark.long
 def test_changed_class_of_a_package_is_read_by_its_old_fields(project, tea) -> None:
     pair = "import collections\nPair = collections.namedtuple('Pair', '{}')"
     tea.install("1.0.0", pair.format("left right"))
@@ -223,6 +230,7 @@ def test_changed_class_of_a_package_is_read_by_its_old_fields(project, tea) -> N
     assert project.output(SHOW) == "[Pair(right=2, left=1)]"
 
 
+@pytest.mark.long
 def test_objects_that_do_not_fit_leave_the_folder_unchanged(project: Project, tea: Tea) -> None:
     project.output(OPEN + "cart.add(1)")
     tea.uninstall()
@@ -238,6 +246,7 @@ def test_objects_that_do_not_fit_leave_the_folder_unchanged(project: Project, te
     assert project.output(OPEN + "print(cart.show(), db.get(shop.Cart, 'ada').owner)") == "[1] ada"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("classes", ["", ", shop, upgrade='never'"])
 def test_open_that_installs_no_code_gets_no_files_by_a_conversion(project, tea, classes) -> None:
     project.output(OPEN + "cart.add(1)")
@@ -248,6 +257,7 @@ def test_open_that_installs_no_code_gets_no_files_by_a_conversion(project, tea, 
     assert "open the folder with your classes" in error
 
 
+@pytest.mark.long
 def test_calls_after_a_kill_are_repeated_only_on_request(project: Project, tea: Tea) -> None:
     project.output(OPEN + "cart.add(1)")
     count = int(kill_after_call(project, OPEN, "cart.add(1)"))
@@ -271,6 +281,7 @@ def test_calls_after_a_kill_are_repeated_only_on_request(project: Project, tea: 
     assert project.output(of_copy) == str([1] * count)
 
 
+@pytest.mark.long
 def test_sigterm_to_all_processes_leaves_the_folder_at_rest(project: Project, tea: Tea) -> None:
     with project.running(OPEN) as program:
         assert program.ask("cart.add(1)") == "1"
@@ -282,6 +293,7 @@ def test_sigterm_to_all_processes_leaves_the_folder_at_rest(project: Project, te
     assert project.output(SHOW) == "[1]"
 
 
+@pytest.mark.long
 def test_calls_of_a_folder_without_any_checkpoint_are_repeated(project: Project, tea: Tea) -> None:
     count = int(kill_after_call(project, OPEN, "cart.add(1)"))
     tea.install("2.0.0")
@@ -289,6 +301,7 @@ def test_calls_of_a_folder_without_any_checkpoint_are_repeated(project: Project,
     assert project.output(SHOW) == str([1] * count)
 
 
+@pytest.mark.long
 def test_export_after_a_kill_repeats_the_calls(project: Project) -> None:
     count = int(kill_after_call(project, OPEN, "cart.add(1)"))
     done = project.command("export", "-b", "./data")
@@ -296,6 +309,7 @@ def test_export_after_a_kill_repeats_the_calls(project: Project) -> None:
     assert exported_items(done.stdout) == [1] * count
 
 
+@pytest.mark.long
 def test_closed_read_only_folder_is_read_without_its_code(project: Project, tea: Tea) -> None:
     require("root")
     project.output(OPEN + "cart.add(1)")
@@ -312,6 +326,7 @@ def test_closed_read_only_folder_is_read_without_its_code(project: Project, tea:
     assert exported_items(project.command("export", "--backup", "saved").stdout) == [1]
 
 
+@pytest.mark.long
 def test_backup_whose_code_does_not_run_is_converted(project: Project, tea: Tea) -> None:
     project.output(OPEN + "cart.add(1)")
     assert project.command("snapshot", "save", "saved", "-b", "./data").returncode == 0
@@ -326,6 +341,7 @@ def test_backup_whose_code_does_not_run_is_converted(project: Project, tea: Tea)
     assert project.output(SHOW.replace("./data", "./new")) == "[1]"
 
 
+@pytest.mark.long
 def test_point_of_an_archive_is_converted(project: Project, tea: Tea, tmp_path_factory) -> None:
     with Bank(tmp_path_factory.mktemp("hosts") / "bank") as bank:
         bank.environment["PYTHONPATH"] = os.environ["PYTHONPATH"]

@@ -49,6 +49,7 @@ def replace(data: Path) -> None:
     data.mkdir()
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("destroy", [delete, empty, replace])
 def test_calls_raise_and_the_program_says_why_once(project: Project, destroy, capfd) -> None:
     waiter = """
@@ -93,6 +94,7 @@ print(concoord.open("./data", shop).get(shop.Cart, "ada").add(2), outcome(cart.a
     assert project.output(PROGRAM + again).startswith("1 FolderError")
 
 
+@pytest.mark.long
 def test_moved_folder_ends_its_sessions_and_loses_nothing(project: Project) -> None:
     moved = project.folder / "moved"
     with project.running(PROGRAM) as program:
@@ -109,6 +111,7 @@ def test_moved_folder_ends_its_sessions_and_loses_nothing(project: Project) -> N
     assert project.output(OPEN + "print(cart.show())") == "[1, 3]"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("destroy", [delete, empty, replace])
 def test_next_write_is_not_answered(project: Project, destroy) -> None:
     with project.running(PROGRAM) as program:

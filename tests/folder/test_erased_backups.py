@@ -143,6 +143,7 @@ def test_erasure_that_the_object_refuses_leaves_the_backups(project: Project) ->
     assert "backup-1" in files_with(project, "secret-1")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("flaw", ["a copy of a whole folder", "damaged"])
 def test_erasure_is_refused_if_a_backup_cannot_be_rewritten(
     project: Project, backup: Path, flaw: str
@@ -160,6 +161,7 @@ def test_erasure_is_refused_if_a_backup_cannot_be_rewritten(
     assert project.output(OPEN + "print(erase('da'))") == "True"
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("backup")
 def test_erasure_is_completed_after_a_full_disk_and_a_kill(project: Project) -> None:
     names = project.data / "concoord-open/erased"
@@ -177,6 +179,7 @@ def test_erasure_is_completed_after_a_full_disk_and_a_kill(project: Project) -> 
     assert files_with(project, "secret-1") == set()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(2))
 def test_erasure_is_completed_after_kills(project: Project, backup: Path, seed: int) -> None:
     """The first kill follows the reply, and the second may hit the rewriting of a backup."""

@@ -30,6 +30,7 @@ def files_with_password(folder: Path) -> list[str]:
     return [it.name for it in files if PASSWORD.encode() in it.read_bytes()]
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("reopens", [False, True])
 def test_password_is_in_no_file_after_the_close(tmp_path: Path, reopens: bool) -> None:
     with contextlib.ExitStack() as stack:

@@ -7,6 +7,7 @@ import json
 import sys
 from typing import TYPE_CHECKING
 
+import pytest
 from support.folders import OPEN, SHOP, Terminal
 from support.paths import CONCOORD
 
@@ -83,6 +84,7 @@ concoord.open("./data", shop).get(shop.Link).set(pydantic.HttpUrl("https://a.exa
     assert "Url('https://a.example/b')" in state
 
 
+@pytest.mark.long
 def test_restore_lists_no_queues_if_there_are_none_and_is_named_as_a_gap(project: Project) -> None:
     project.output(OPEN + "cart.add(1)")
     notes(project, "snapshot", "save", "saved")
@@ -93,6 +95,7 @@ def test_restore_lists_no_queues_if_there_are_none_and_is_named_as_a_gap(project
     assert "A restore leaves such a gap" in missing
 
 
+@pytest.mark.long
 def test_progress_of_a_rehearsal_names_it_and_reaches_its_end(project: Project) -> None:
     fill = "for name in [*range(299), 'last']: db.get(shop.Cart, str(name)).add(1)"
     project.output(OPEN + fill)
@@ -105,6 +108,7 @@ def test_progress_of_a_rehearsal_names_it_and_reaches_its_end(project: Project) 
         terminal.read_until("the rehearsal succeeded")
 
 
+@pytest.mark.long
 def test_refused_open_advises_a_migration_and_no_options(project: Project) -> None:
     project.output(OPEN + "cart.add(1)")
     project.write("shop.py", SHOP.replace("[]", "[]\n        self.size = len(self.items)"))
@@ -114,6 +118,7 @@ def test_refused_open_advises_a_migration_and_no_options(project: Project) -> No
     assert "concoord upgrade" not in error
 
 
+@pytest.mark.long
 def test_advice_works_for_a_version_that_a_rollback_has_undone(project: Project) -> None:
     def write(field: str) -> None:
         item = f"\n@dataclasses.dataclass\nclass Item:\n    {field}: int = 0\n"

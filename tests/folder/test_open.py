@@ -80,6 +80,7 @@ def test_script_may_have_its_own_values_and_exceptions(project: Project) -> None
     assert (done.stdout, done.stderr) == ("tea\n", "put tea\n")
 
 
+@pytest.mark.long
 def test_spawned_process_knows_the_classes_of_the_script(project: Project) -> None:
     source = """
         import concoord, dataclasses, multiprocessing
@@ -293,6 +294,7 @@ def test_open_does_not_hide_the_built_in_function() -> None:
     assert "open" not in {*concoord.__all__, *concoord.aio.__all__}
 
 
+@pytest.mark.long
 def test_alone_installs_code_unless_another_program_has_the_folder(project: Project) -> None:
     alone = OPEN.replace("shop)", "shop, upgrade='alone')")
     with project.running(OPEN) as old:
@@ -305,6 +307,7 @@ def test_alone_installs_code_unless_another_program_has_the_folder(project: Proj
     assert not list(project.data.glob("*/backup-*"))
 
 
+@pytest.mark.long
 def test_migration_is_preceded_by_a_backup_that_restores(project: Project) -> None:
     project.output(OPEN + "cart.add(1)")
     project.write("shop.py", SHOP + "\n    def __concoord_migrate__(self): self.items = ['lost']\n")
@@ -321,6 +324,7 @@ def test_migration_is_preceded_by_a_backup_that_restores(project: Project) -> No
     assert project.output(OPEN + "print(cart.show())") == "[1]"
 
 
+@pytest.mark.long
 def test_class_that_has_moved_keeps_its_objects(project: Project) -> None:
     program = OPEN + "print(db.get(shop.Cart, 'ada').add(1))"
     assert project.output(program) == "1"
@@ -334,6 +338,7 @@ def test_class_that_has_moved_keeps_its_objects(project: Project) -> None:
     assert "lacks the objects of carts.Basket" in done.stderr
 
 
+@pytest.mark.long
 def test_command_removes_a_missing_class_only_if_told_to(project: Project) -> None:
     project.write("shop.py", SHOP + "class Till: ...")
     project.output(OPEN + "cart.add(1)")

@@ -73,6 +73,7 @@ def test_address_with_a_slash_is_not_taken_for_a_folder() -> None:
         concoord.open("127.0.0.1:1/")
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("dns")
 def test_program_and_commands_find_the_same_folder(project: Project) -> None:
     project.output(OPEN + "cart.add(1)")

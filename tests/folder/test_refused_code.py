@@ -41,6 +41,7 @@ if os.path.exists("old"):
 """
 
 
+@pytest.mark.long
 def test_open_refuses_new_and_changed_code_until_the_line_is_accepted(project: Project) -> None:
     project.write("shop.py", LOSING)
     assert SHOWN in project.error(OPEN)
@@ -52,6 +53,7 @@ def test_open_refuses_new_and_changed_code_until_the_line_is_accepted(project: P
     assert project.output(OPEN + "print(cart.visit(1), cart.show())") == "None [1]"
 
 
+@pytest.mark.long
 def test_open_accepts_stored_code_also_beside_a_new_class(project: Project) -> None:
     project.write("shop.py", LOSING + AS_IN_OLD_RELEASE)
     project.write("old", "")
@@ -64,6 +66,7 @@ def test_open_accepts_stored_code_also_beside_a_new_class(project: Project) -> N
     assert project.output(with_till + "print(db.get(till.Till, 'a').total())") == "1"
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_restore_and_dev_accept_stored_code(project: Project) -> None:
     project.write("shop.py", LOSING + AS_IN_OLD_RELEASE)
@@ -78,6 +81,7 @@ def test_restore_and_dev_accept_stored_code(project: Project) -> None:
         assert "refused" not in dev.log()
 
 
+@pytest.mark.long_after(2)
 @pytest.mark.cluster
 @pytest.mark.parametrize(
     ("source", "reason"),
@@ -128,6 +132,7 @@ def test_test_cluster_refuses_to_start(project: Project, monkeypatch) -> None:
         pass
 
 
+@pytest.mark.long
 def test_cluster_refuses_a_change_but_joins_restarts_and_rolls_back(site: Site) -> None:
     losing = AS_IN_OLD_RELEASE + with_method("count(self)", "Ledger.calls = 1", source=FIRST)
     site.write(0, "", "old")

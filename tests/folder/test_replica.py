@@ -68,6 +68,7 @@ def test_copies_repeat_logged_draws_and_then_draw_different_secrets(project: Pro
     assert first[1] != second[1]
 
 
+@pytest.mark.long
 def test_migrations_of_two_copies_draw_different_secrets(project: Project) -> None:
     project.output(OPEN + "cart.add('tea')")
     project.write("shop.py", SHOP + MIGRATION)
@@ -75,6 +76,7 @@ def test_migrations_of_two_copies_draw_different_secrets(project: Project) -> No
     assert first != second
 
 
+@pytest.mark.long
 def test_closed_folder_is_small_and_repeats_no_call(project: Project) -> None:
     project.write("shop.py", SHOP + DRAWING)
     # Each call takes a block of the log, so these make the log grow.
@@ -85,6 +87,7 @@ def test_closed_folder_is_small_and_repeats_no_call(project: Project) -> None:
     assert (done.stdout, done.stderr) == ("301\n", "")
 
 
+@pytest.mark.long
 @pytest.mark.skipif(IS_PORTABLE, reason="only Linux tells a sleeping worker that its replica died")
 def test_idle_folder_sleeps_and_repeats_no_call_after_a_kill(project: Project) -> None:
     def is_quiet() -> bool:

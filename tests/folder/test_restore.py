@@ -29,6 +29,7 @@ def _saved(project: Project) -> None:
     succeed(project, "snapshot", "save", "saved", "-b", "./data")
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("_saved")
 def test_restore_goes_back_and_can_be_undone(project: Project) -> None:
     def settings() -> tuple[str, object]:
@@ -59,6 +60,7 @@ def test_restore_goes_back_and_can_be_undone(project: Project) -> None:
     assert project.output(SHOW) == "[1, 2]"
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("_saved")
 def test_calls_after_the_last_checkpoint_are_replaced_and_kept_in_a_copy(project: Project) -> None:
     count = int(kill_after_call(project, OPEN, "cart.add(1)"))
@@ -71,6 +73,7 @@ def test_calls_after_the_last_checkpoint_are_replaced_and_kept_in_a_copy(project
     assert project.output(SHOW) == str([1] * count)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("_saved")
 def test_restore_keeps_revocations_and_tells_readers_of_events(project: Project) -> None:
     project.write("shop.py", SHOP + "    def ring(self): concoord.emit('ring')\n")
@@ -84,6 +87,7 @@ def test_restore_keeps_revocations_and_tells_readers_of_events(project: Project)
     assert "revoked" in project.command("objects", "-b", "./data", "--key", "web.token").stderr
 
 
+@pytest.mark.long
 def test_backup_with_an_unfinished_job_pauses_the_queues(project: Project) -> None:
     def pauses(*words: str) -> bool:
         if "--replace" not in words:
@@ -109,7 +113,7 @@ def test_backup_with_an_unfinished_job_pauses_the_queues(project: Project) -> No
 
 
 @pytest.mark.usefixtures("_saved")
-@pytest.mark.long_after(2)
+@pytest.mark.long
 @pytest.mark.parametrize("share", [0.8, 0.6, 0.2, 0.4, 0.5, 0.7, 0.75, 0.85, 0.9, 0.95])
 def test_killed_restore_leaves_the_old_data_or_the_new_data(project: Project, share) -> None:
     """`share` is the part of a restore's duration after which the command is killed."""
@@ -142,6 +146,7 @@ def test_folder_of_another_program_is_refused_in_the_words_of_a_folder(project: 
     assert "which is not a file of ConCoord" in refused.stderr
 
 
+@pytest.mark.long
 def test_folder_is_restored_into_a_new_one_but_not_while_either_is_open(project: Project) -> None:
     with project.running(OPEN) as program:
         assert program.ask("cart.add(1)") == "1"

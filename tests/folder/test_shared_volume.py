@@ -8,6 +8,7 @@ import signal
 import stat
 from typing import TYPE_CHECKING
 
+import pytest
 from support.folders import OPEN, SHOP, Project
 from support.needs import require
 from support.paths import CONCOORD
@@ -48,6 +49,7 @@ def test_containers_share_the_replica_and_outlive_each_other(project: Project) -
     shutil.copytree(project.data, project.folder / "copy")
 
 
+@pytest.mark.long
 def test_commands_workers_and_children_reach_the_replica_of_another_container(
     project: Project,
 ) -> None:

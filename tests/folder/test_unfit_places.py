@@ -46,6 +46,7 @@ def test_folder_on_nfs_is_refused(tmp_path: Path, monkeypatch) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 def test_server_with_built_in_python_uses_the_python_of_its_prefix(project: Project) -> None:
     embedded = "import sys; sys.executable, sys.orig_argv = '/bin/false', []"
     assert project.output(embedded + OPEN + "print(cart.add(1))") == "1"

@@ -11,6 +11,7 @@ import sys
 import time
 from pathlib import Path
 
+import pytest
 from support.folders import OPEN, SHOP, Project, Terminal
 from support.packages import kill_everything
 from support.waiting import until
@@ -48,6 +49,7 @@ while "CONCOORD_CONSOLE" in os.environ and os.path.exists("wait"):
 """
 
 
+@pytest.mark.long
 def test_program_names_the_repeated_call_that_hangs(project: Project) -> None:
     endless = """
     def spin(self):

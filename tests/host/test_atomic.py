@@ -116,7 +116,7 @@ def random_program(chance: random.Random, depth: int, *, is_atomic: bool) -> lis
 
 @pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(SEEDS))
-@pytest.mark.long_after(1)
+@pytest.mark.long
 def test_failing_methods_leave_what_a_model_with_copies_leaves(seed: int) -> None:
     chance, model, clock_ms = random.Random(seed), Model(), 0
     with contextlib.ExitStack() as stack:
@@ -327,6 +327,7 @@ def test_functions_say_where_they_work() -> None:
         account.transfer("b", 0)
 
 
+@pytest.mark.long
 def test_every_read_has_the_same_total_while_leaders_die() -> None:
     names, is_over = [str(it) for it in range(20)], threading.Event()
     with (

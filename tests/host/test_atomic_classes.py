@@ -212,6 +212,7 @@ print(cart.items)
 """
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_upgrade_adds_the_decorator_and_still_checks_timers(project):
     def write(decorator, parameter=", item", more=""):

@@ -167,6 +167,7 @@ def test_other_default_of_a_defaultdict_needs_a_migration(upgrade):
     assert upgrade(same, new, "self.items[0]") == set()
 
 
+@pytest.mark.long
 def test_container_that_fits_is_accepted(upgrade):
     mapping = starting_with("concoord.SortedDict()")
     converted = mapping + migration("self.items = concoord.SortedDict(enumerate(self.items))")
@@ -177,6 +178,7 @@ def test_container_that_fits_is_accepted(upgrade):
     assert "use another attribute" in upgrade(mapping, starting_with("[]"))
 
 
+@pytest.mark.long
 def test_folder_refuses_both_edits_and_keeps_its_values(project):
     project.output(OPEN + "cart.add(1)")
     forgotten = "\n    def clear(self): self.items = []\n"
@@ -189,6 +191,7 @@ def test_folder_refuses_both_edits_and_keeps_its_values(project):
     assert not list(project.data.glob("*/backup-*"))
 
 
+@pytest.mark.long
 def test_cluster_refuses_both_edits_and_keeps_its_values(tmp_path):
     def refusal(source):
         (tmp_path / "bank.py").write_text(source)

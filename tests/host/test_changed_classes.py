@@ -220,6 +220,7 @@ def test_renamed_field_of_a_dataclass_with_a_built_in_base_is_refused(upgrade, b
     assert "of Item have the field 'a'" in upgrade(old, "Item(5)", new)
 
 
+@pytest.mark.long
 @pytest.mark.heavy
 def test_plain_class_can_become_a_record_with_slots(upgrade) -> None:
     old = "class Item:\n    def __init__(self, **values): vars(self).update(values)"
@@ -283,6 +284,7 @@ def test_random_defaults_differ_between_records_but_not_between_replicas(upgrade
     assert upgrade(*arguments) == ids
 
 
+@pytest.mark.long
 @pytest.mark.heavy
 def test_random_default_is_refused_if_a_set_has_no_fixed_order(upgrade) -> None:
     old = "@dataclass(eq=False)\nclass Item: n: int"
@@ -297,6 +299,7 @@ def test_random_default_is_refused_if_a_set_has_no_fixed_order(upgrade) -> None:
     assert upgrade(old, "{Item(1), Item(2)}", f"{old}; id: int = 0", "len(self.data)") == 2
 
 
+@pytest.mark.long
 def test_upgrade_and_restore_match_fields_by_name(cluster, tmp_path: Path) -> None:
     def write(fields: str) -> None:
         (tmp_path / "shop.py").write_text(source(f"class Item(NamedTuple): {fields}"))

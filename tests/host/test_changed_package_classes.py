@@ -41,6 +41,7 @@ def call(address: str, method: str) -> object:
         return getattr(cart, method)()
 
 
+@pytest.mark.long
 def test_patch_release_with_a_changed_class_needs_an_upgrade(hosts: Cluster, tea: Tea) -> None:
     hosts.start(CART, 3, *PATCH)
     call(hosts.bootstrap, "fill")
@@ -78,6 +79,7 @@ def test_new_cluster_converts_a_backup(hosts, tea, tmp_path, version, name) -> N
         assert call(restored.bootstrap, "show") == FILLED
 
 
+@pytest.mark.long
 def test_running_cluster_converts_a_backup_and_its_objects(hosts: Cluster, tea: Tea) -> None:
     hosts.start(CART)
     call(hosts.bootstrap, "fill")
@@ -92,6 +94,7 @@ def test_running_cluster_converts_a_backup_and_its_objects(hosts: Cluster, tea: 
     assert call(hosts.bootstrap, "show") == FILLED
 
 
+@pytest.mark.long
 def test_reinstalled_version_needs_an_upgrade_only_for_a_changed_class(
     hosts: Cluster, tea: Tea
 ) -> None:

@@ -150,6 +150,7 @@ def test_mistakes_change_nothing(site: Classes) -> None:
     assert "has no class shop.Cart" in site.error("call", "add", "--class", "shop.Cart")
 
 
+@pytest.mark.long
 def test_ready_made_class_is_added_without_the_other_sources(site: Classes) -> None:
     site.host_room()
     for is_first in (True, False):
@@ -221,6 +222,7 @@ def test_last_class_goes_with_its_parked_calls_and_comes_back(site: Classes) -> 
     assert site.own_classes() == {"chat.Room": 1}
 
 
+@pytest.mark.long
 def test_cluster_without_its_default_class_needs_no_python_and_gains_members(site: Classes) -> None:
     site.host_room()
     site.run("upgrade", "--remove", "Room", "--delete-objects")
@@ -242,6 +244,7 @@ def test_cluster_without_its_default_class_needs_no_python_and_gains_members(sit
     assert site.json("call", "add", "--class", "Cart") == {"returned": 1}
 
 
+@pytest.mark.long
 def test_replica_restarts_with_any_name_of_a_renamed_class(site: Classes) -> None:
     site.host_room()
     for where in (0, "dev"):
@@ -300,6 +303,7 @@ def test_classes_are_listed_and_their_source_is_written(site: Classes) -> None:
     assert (site.folder / "0/chat.py").read_text() == ROOM
 
 
+@pytest.mark.long
 def test_short_name_works_unless_it_is_ambiguous(site: Classes) -> None:
     site.host_room()
     site.write("dev", CART.replace("Cart", "Room") + CART.replace("Cart", "Counter"), "inn.py")
@@ -321,6 +325,7 @@ def test_short_name_works_unless_it_is_ambiguous(site: Classes) -> None:
     assert "shop.Cart" in (site.folder / "dev/shopproxy.py").read_text()
 
 
+@pytest.mark.long
 def test_gateway_and_old_tokens_follow_the_classes(site: Classes) -> None:
     site.host_room()
     with site.gateway("--call", "chat.Room/*", "--call", "Cart/*") as api:

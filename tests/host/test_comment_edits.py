@@ -32,6 +32,7 @@ def test_only_comments_docstrings_formatting_and_notes_are_ignored(new, is_same)
     assert has_same_statements(old, old | new) == is_same
 
 
+@pytest.mark.long
 def test_folder_saves_no_backup(project):
     project.write("shop.py", OPAQUE)
     project.output(OPEN + "cart.add('x' * 2**21)")
@@ -44,6 +45,7 @@ def test_folder_saves_no_backup(project):
     assert "The data before the migration" in project.python("-c", OPEN).stderr
 
 
+@pytest.mark.long
 def test_cluster_runs_no_hook_and_rolls_back_without_force(tmp_path):
     def upgrade(*words):
         done = cluster.run("upgrade", *words, "-b", cluster.bootstrap)

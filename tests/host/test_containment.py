@@ -31,7 +31,7 @@ MISTAKES = {
 }
 
 
-@pytest.mark.long_after(3)
+@pytest.mark.long
 @pytest.mark.parametrize("mistake", MISTAKES)
 def test_only_the_bad_unit_fails(office, mistake):
     office.open(SHORT)
@@ -71,6 +71,7 @@ def test_refused_stack_for_a_deep_value_counts_as_exhausted_memory(office):
     office.compare()
 
 
+@pytest.mark.long
 def test_method_is_blocked_after_three_timeouts(office):
     office.open(SHORT)
     for skips in 1, 2, 3:
@@ -89,6 +90,7 @@ def test_method_is_blocked_after_three_timeouts(office):
     assert office.report().render() == 4
 
 
+@pytest.mark.long
 def test_hanging_call_is_shown_and_can_be_blocked(office):
     office.open(ENDLESS)
     hanging = office.threads.submit(office.report("march").render, "hang")
@@ -145,6 +147,7 @@ def test_timer_fails_unless_a_block_has_undone_all_of_it(office):
     office.compare()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_shared", [False, True])
 @pytest.mark.parametrize("cls", [Till, PickledTill])
 def test_undo_of_a_timer_restores_its_arguments(office, cls, is_shared):
@@ -211,6 +214,7 @@ def test_block_needs_a_method_and_the_right(office):
     assert office.json("calls", "list") == []
 
 
+@pytest.mark.long
 def test_upgrade_with_the_fix_passes_the_hanging_calls(office):
     office.open("--apply-timeout=3s")
     is_over = threading.Event()
@@ -231,6 +235,7 @@ def test_upgrade_with_the_fix_passes_the_hanging_calls(office):
     assert office.json("calls", "list") == []
 
 
+@pytest.mark.long
 def test_object_whose_pickling_crashes_is_named_and_can_be_removed(office):
     office.open()
     office.report("cursed").draw("crash")
@@ -242,6 +247,7 @@ def test_object_whose_pickling_crashes_is_named_and_can_be_removed(office):
     office.compare()
 
 
+@pytest.mark.long
 def test_failed_timers_stay_until_they_are_retried_or_deleted(office):
     office.open(SHORT)
     report = office.report("night")

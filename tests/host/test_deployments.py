@@ -118,6 +118,7 @@ def ledger(tmp_path):
         yield ledger
 
 
+@pytest.mark.long
 def test_edit_of_a_method_migrates_nothing_and_is_rolled_back_once(ledger):
     assert "No object needed a migration" in ledger.upgrade(METHOD_EDIT)
     assert ledger.get().show() == f"new {SHOWN}"
@@ -128,6 +129,7 @@ def test_edit_of_a_method_migrates_nothing_and_is_rolled_back_once(ledger):
     assert ledger.get().show() == SHOWN
 
 
+@pytest.mark.long
 def test_rehearsal_reports_and_changes_nothing(ledger):
     write(ledger.folder, NEW_FIELDS | HOOK)
     result = json.loads(ledger.ask("upgrade", INVOICE, "--rehearse", "--json"))
@@ -137,6 +139,7 @@ def test_rehearsal_reports_and_changes_nothing(ledger):
     assert ledger.get().show() == SHOWN
 
 
+@pytest.mark.long
 def test_cluster_imports_the_code_again_after_a_rehearsal(ledger):
     setting = ledger.folder / "setting"
     edits = {
@@ -159,6 +162,7 @@ def alone(tmp_path):
         yield ledger
 
 
+@pytest.mark.long
 def test_upgrade_after_a_rehearsal_has_its_own_code_and_the_latest_objects(alone):
     assert "rehearsal succeeded" in alone.upgrade(METHOD_EDIT, INVOICE, "--rehearse")
     alone.get(name="later").set("total", 8)
@@ -180,6 +184,7 @@ def test_upgrade_succeeds_if_the_process_of_its_rehearsal_has_died(alone):
     assert "upgraded invoicing.Invoice" in alone.upgrade(METHOD_EDIT)
 
 
+@pytest.mark.long
 def test_rollback_drops_defaults_and_counts_other_values(ledger):
     assert "since the class invoicing.Line has changed" in ledger.upgrade(NEW_FIELDS)
     assert "rehearsal succeeded" in ledger.command("--rollback", "--rehearse")
@@ -191,6 +196,7 @@ def test_rollback_drops_defaults_and_counts_other_values(ledger):
     assert ledger.get(name="a").show() == SHOWN
 
 
+@pytest.mark.long
 def test_rollback_counts_the_timers_of_a_new_method(ledger):
     ledger.upgrade(
         {"    def show": "    def plan(self): concoord.call_later(99, 'plan')\n    def show"}
@@ -200,6 +206,7 @@ def test_rollback_counts_the_timers_of_a_new_method(ledger):
     assert "rolled back in" in ledger.command("--rollback", "--force")
 
 
+@pytest.mark.long
 def test_rollback_of_a_hook_needs_force_and_runs_none(ledger):
     ledger.upgrade(HOOK)
     ledger.upgrade(HOOK | NEW_FIELDS)
@@ -208,6 +215,7 @@ def test_rollback_of_a_hook_needs_force_and_runs_none(ledger):
     assert ledger.get().show() == SHOWN.replace("7", "28")
 
 
+@pytest.mark.long
 def test_rollback_restores_names_and_keeps_ready_made_classes(ledger):
     edits = ALIAS | {"Invoice": "Bill", "class Diary": "class Extra: ...\nclass Diary"}
     ledger.upgrade(edits, "--rename", "Invoice=Bill", "invoicing.Extra", "Jobs")
@@ -225,6 +233,7 @@ jobs.task(name="charge")(lambda job, price: None)
 """
 
 
+@pytest.mark.long
 def test_dry_run_warns_of_stored_jobs_that_no_longer_fit(ledger):
     ledger.command("Jobs")
     jobs = ledger.enter_context(Jobs(ledger.bootstrap))
@@ -246,6 +255,7 @@ WAITING_HOOK = """    def __concoord_migrate__(self):
     def show"""
 
 
+@pytest.mark.long
 def test_type_that_is_first_stored_during_the_upgrade_is_migrated_everywhere(ledger):
     ledger.start(INVOICE, 2)
     waiting = {"import enum": "import enum, os, select, sys", "    def show": WAITING_HOOK}
@@ -261,6 +271,7 @@ def test_type_that_is_first_stored_during_the_upgrade_is_migrated_everywhere(led
     ledger.compare()
 
 
+@pytest.mark.long
 def test_replica_drops_its_draft_of_a_class_that_another_has_spared(ledger, tmp_path_factory):
     (folder := tmp_path_factory.mktemp("doubting")).joinpath("doubts").touch()
     ledger.start(INVOICE, folder=write(folder, {}))

@@ -118,6 +118,7 @@ def counting(cluster):
     assert results == [*range(1, len(results)), "ended"]
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("unchecked_reads")
 def test_each_pattern_is_equal_or_refused_or_named_and_repaired(monkeypatch, tmp_path):
     names = [*EQUAL, *DIFFERENT, *EITHER, "Thread"]
@@ -185,6 +186,7 @@ def test_different_answer_is_named_and_repaired(monkeypatch):
         assert member_ids(cluster) == members
 
 
+@pytest.mark.long
 def test_method_whose_answers_always_differ_costs_no_member_and_no_write():
     with Cluster(3, patterns.Answers, options=OFTEN) as cluster, Answers(cluster.address) as it:
         members = member_ids(cluster)
@@ -199,6 +201,7 @@ def test_method_whose_answers_always_differ_costs_no_member_and_no_write():
         assert it.all_ids() == ids
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("unchecked_reads")
 def test_look_up_in_a_defaultdict_undoes_no_deposit():
     with Cluster(3, patterns.Answers, options=OFTEN) as cluster, Answers(cluster.address) as bank:
@@ -216,6 +219,7 @@ def test_look_up_in_a_defaultdict_undoes_no_deposit():
         assert bank.balance("bob") == 100
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("unchecked_reads")
 def test_report_names_the_read_that_has_filled_a_cache_at_the_leader():
     with Cluster(2, patterns.ReadThatWrites, options=OFTEN) as cluster:
@@ -234,6 +238,7 @@ def test_report_names_the_read_that_has_filled_a_cache_at_the_leader():
         until(lambda: any(sentences in replica.log for replica in cluster.replicas))
 
 
+@pytest.mark.long
 def test_object_that_cannot_be_pickled_stops_no_repair_of_others():
     with Cluster(3, lockers.Locker, options=OFTEN) as cluster, Locker(cluster.address) as unsaved:
         session = unsaved.session
@@ -281,6 +286,7 @@ def test_object_that_cannot_be_pickled_stops_no_repair_of_others():
         assert state() == expected
 
 
+@pytest.mark.long
 def test_follower_that_serves_no_clients_is_not_forced_beside_a_leader():
     with Cluster(3, lockers.Locker, options=OFTEN) as cluster, Locker(cluster.address) as unsaved:
         follower = next(it for it in cluster.replicas if it is not cluster.leader)
@@ -292,6 +298,7 @@ def test_follower_that_serves_no_clients_is_not_forced_beside_a_leader():
         assert (done.returncode, "answers, and has a leader" in done.stderr) == (8, True)
 
 
+@pytest.mark.long
 def test_save_that_fails_only_at_the_leader_is_no_difference(monkeypatch):
     with Cluster(2, lockers.Locker, options=OFTEN) as cluster, Locker(cluster.address) as locker:
         other, unable = cluster.replicas
@@ -332,6 +339,7 @@ def test_repair_keeps_all_records_of_an_object_that_cannot_be_pickled():
         assert keys == {(code,), (expected[0],)}
 
 
+@pytest.mark.long
 def test_no_restart_replaces_compared_objects_beside_one_that_cannot_be_pickled(tmp_path):
     with support.cluster.Cluster(tmp_path, DURABLE, "--compare-every=250ms") as site:
         shutil.copy(lockers.__file__, tmp_path)
@@ -367,6 +375,7 @@ def test_no_restart_replaces_compared_objects_beside_one_that_cannot_be_pickled(
         assert state() == expected
 
 
+@pytest.mark.long
 def test_single_replica_names_a_call_that_it_repeats_otherwise():
     with Cluster(1, patterns.Answers) as cluster, Answers(cluster.address) as shop:
         shop.create()
@@ -383,6 +392,7 @@ def test_read_sees_the_present_time():
         until(lambda: not offer.is_valid(), 10)
 
 
+@pytest.mark.long
 def test_loading_does_not_count_towards_the_limit_of_a_call():
     cluster = Cluster(1, patterns.Shelf, durable=True, options=["--apply-timeout", "1"])
     with cluster, Shelf(cluster.address, name="large") as shelf:

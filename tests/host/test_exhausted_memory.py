@@ -96,6 +96,7 @@ def test_read_that_kills_the_replica_is_refused() -> None:
         assert supervisor.run(proxy.step) == 2
 
 
+@pytest.mark.long
 def test_acknowledged_call_is_not_skipped_after_stops_during_its_replay(tmp_path: Path) -> None:
     with durable(1) as cluster, Hungry(cluster.address, timeout=TIMEOUT) as proxy:
         [replica] = cluster.replicas

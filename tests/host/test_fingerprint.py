@@ -210,6 +210,7 @@ def test_new_worker_ignores_edited_files(cluster: Processes, tmp_path: Path) -> 
         assert shop.limit() == 2
 
 
+@pytest.mark.long
 def test_cluster_that_accepts_patch_releases_survives_an_update_in_place(
     cluster: Processes, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

@@ -464,6 +464,7 @@ def test_replica_joins_once_the_data_fits_its_disk(depot, free_mib):
     assert depot.member_ids() == members
 
 
+@pytest.mark.long
 def test_reserve_carries_the_log_while_other_files_fill_the_disks(depot):
     depot.open(512)
     depot.parcel("old").pack(10)
@@ -518,6 +519,7 @@ def test_slow_backup_ends_before_its_changes_fill_the_disk(depot):
     depot.until(lambda: not depot.run("snapshot", "save", "backup", *words[3:]).returncode)
 
 
+@pytest.mark.long
 def test_upgrade_first_checks_the_space_for_its_copy(depot):
     depot.open(512)
     depot.parcel().pack_all([str(name) for name in range(20)], MIB // 2)

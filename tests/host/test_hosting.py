@@ -96,6 +96,7 @@ def test_exception_of_a_method_reaches_only_its_caller(cluster: Cluster) -> None
         until(lambda: have_equal_state(cluster))
 
 
+@pytest.mark.long
 def test_sets_have_the_same_order_on_old_and_joining_replicas(cluster: Cluster) -> None:
     cluster.start("tencounter.Bag", 2)
     words = [f"word {number}" for number in range(500)]
@@ -207,6 +208,7 @@ def test_timers_fire_without_calls_and_survive_the_leader(cluster: Cluster) -> N
         assert (timer.fired(), other.fired()) == (1, 1)
 
 
+@pytest.mark.long
 def test_endless_call_does_not_block_elections_and_is_skipped(cluster: Cluster) -> None:
     cluster.start("faulty.Faulty", 3, "--apply-timeout", "1h")
     with Faulty(cluster.bootstrap, timeout=120) as c, ThreadPoolExecutor() as pool:

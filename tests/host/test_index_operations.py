@@ -41,6 +41,7 @@ def forum(tmp_path):
         yield forum
 
 
+@pytest.mark.long
 def test_upgrade_builds_an_index_or_names_the_duplicates(forum):
     edit = {
         "    by_role =": '    by_age = concoord.Index("profile.age", unique=True)\n    by_role ='
@@ -55,6 +56,7 @@ def test_upgrade_builds_an_index_or_names_the_duplicates(forum):
     assert "lack the attribute 'city'" in forum.upgrade(new_attribute)
 
 
+@pytest.mark.long
 def test_items_migrate_by_name_into_a_renamed_class(forum):
     edits = {"    seen: bool = False": "    likes: int = 5"}
     assert "in __concoord_migrate_item__" in forum.upgrade(edits)
@@ -120,6 +122,7 @@ def test_items_count_towards_the_quota_until_they_are_dropped(forum, drop):
     forum.until(lambda: is_taken(other, 0))
 
 
+@pytest.mark.long
 def test_method_that_crashes_in_a_search_is_the_culprit(forum):
     assert (
         forum.upgrade(

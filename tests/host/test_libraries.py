@@ -171,6 +171,7 @@ class Chain:
 """
 
 
+@pytest.mark.long
 @pytest.mark.heavy
 def test_long_chain_of_objects_is_saved_and_migrated(tmp_path: Path) -> None:
     (tmp_path / "chain.py").write_text(CHAIN)
@@ -181,6 +182,7 @@ def test_long_chain_of_objects_is_saved_and_migrated(tmp_path: Path) -> None:
         assert worker.call("length") == 20_000
 
 
+@pytest.mark.long
 @pytest.mark.heavy
 def test_long_chain_is_saved_under_a_memory_limit(tmp_path: Path) -> None:
     (tmp_path / "chain.py").write_text(CHAIN)
@@ -194,6 +196,7 @@ def test_long_chain_is_saved_under_a_memory_limit(tmp_path: Path) -> None:
         assert "for the memory limit" in str(worker.checkpoint().error)
 
 
+@pytest.mark.long
 @pytest.mark.heavy
 def test_endless_recursion_of_pickle_fails_only_the_snapshot(tmp_path: Path) -> None:
     header = "class Endless:\n    def __reduce__(self): return list, ([Endless()],)"

@@ -199,6 +199,7 @@ class Wide:
         return concoord.distinct(Wide.by_group, counts=True)
 
 
+@pytest.mark.long
 @pytest.mark.heavy
 def test_request_visits_a_limited_number_of_keys():
     db = LocalObjects(Wide)

@@ -67,6 +67,7 @@ def fill(site: Site, size: int) -> None:
     assert on_each(site.address(), "add", "first") == [1] * COUNT
 
 
+@pytest.mark.long
 def test_objects_survive_a_restart_a_join_and_a_backup_with_new_code(site: Site) -> None:
     fill(site, 1)
     run(site, "objects", "remove", "Ledger", "0007")

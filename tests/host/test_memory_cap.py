@@ -212,6 +212,7 @@ def test_reads_of_large_objects_are_refused_at_once(capped: Capped) -> None:
             election.__concoordinit__()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["list", "shared"])
 def test_large_results_and_exceptions_are_refused_at_once(capped: Capped, kind: str) -> None:
     # The list itself takes 153 MiB.
@@ -274,6 +275,7 @@ def test_large_arguments_are_refused_at_once(capped: Capped, kind: str) -> None:
     assert elapsed - watch.delay < CLOCK_FACTOR
 
 
+@pytest.mark.long
 def test_allowed_values_take_little_memory(capped: Capped) -> None:
     nones = [[None] * 2000] * 2000
     with Map(capped.bootstrap, name="allowed") as values:

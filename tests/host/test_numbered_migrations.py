@@ -69,6 +69,7 @@ def test_old_objects_get_new_constants_after_the_migrations(wiki):
     assert wiki.state("old") == {"log": [], "count": 0, "title": "none", "views": -1, "tags": []}
 
 
+@pytest.mark.long
 def test_attribute_that_may_be_a_renamed_one_needs_a_migration(wiki):
     renamed = "self.total = 0; self.views = 0"
     in_helper = "\n    def reset(self):\n        self.count = 0"
@@ -78,6 +79,7 @@ def test_attribute_that_may_be_a_renamed_one_needs_a_migration(wiki):
     assert wiki.state("old") == {"log": [], "total": 5, "views": 0}
 
 
+@pytest.mark.long
 def test_each_migration_runs_once_for_each_object_in_order(wiki):
     wiki.upgrade(numbered(20), numbered(10))
     wiki.state("middle")
@@ -92,6 +94,7 @@ def test_each_migration_runs_once_for_each_object_in_order(wiki):
     assert wiki.run("call", "--class=Page", "to_30", "-b", wiki.bootstrap).returncode != 0
 
 
+@pytest.mark.long
 def test_object_from_an_older_backup_gets_the_migrations_that_it_lacks(wiki):
     wiki.upgrade(numbered(1))
     wiki.ask("snapshot", "save", "backup")
@@ -104,6 +107,7 @@ def test_object_from_an_older_backup_gets_the_migrations_that_it_lacks(wiki):
     assert wiki.state("old")["log"] == [1, 2, 3, 4]
 
 
+@pytest.mark.long
 def test_rollback_keeps_the_numbers_of_the_objects(wiki):
     wiki.upgrade(numbered(1))
     wiki.upgrade(numbered(1), "\n    # an edit")
@@ -116,6 +120,7 @@ def test_rollback_keeps_the_numbers_of_the_objects(wiki):
     assert [wiki.state(it)["log"] for it in ("old", "between")] == [[1, 2], [2]]
 
 
+@pytest.mark.long
 def test_migration_that_has_run_is_remembered_through_a_rollback(wiki):
     other = numbered(5, "self.count += 1")
     wiki.upgrade(numbered(5))
@@ -130,6 +135,7 @@ def test_migration_that_has_run_is_remembered_through_a_rollback(wiki):
     assert wiki.state("old")["log"] == [5, 6]
 
 
+@pytest.mark.long
 def test_number_of_a_migration_keeps_its_name_or_its_body(tmp_path):
     def renamed(method):
         return method.replace("to_1", "other")

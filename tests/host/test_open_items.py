@@ -100,6 +100,7 @@ def test_change_through_a_weak_reference_is_undone():
     assert run(objects, lambda it: it.rows[3].numbers) == ["kept"]
 
 
+@pytest.mark.long
 def test_item_counts_once_towards_the_limit_of_a_call():
     def script(sheet):
         for _ in range(1100):

@@ -69,6 +69,7 @@ def place(request: pytest.FixtureRequest, folder: Place, tmp_path: Path) -> Iter
         yield Place(tmp_path, cluster)
 
 
+@pytest.mark.long_after(1)
 def test_what_is_due_happens_before_the_first_call(place: Place) -> None:
     with place.running(hour=0) as db:
         db.get(Desk).open(LINKS, HOUR)
@@ -108,6 +109,7 @@ def test_clock_that_has_gone_back_expires_nothing(folder: Place) -> None:
         assert db.get(Link, "0").look() == "expired"
 
 
+@pytest.mark.long
 def test_time_between_a_backup_and_its_restore_does_not_count(
     folder: Place, project: Project
 ) -> None:

@@ -12,6 +12,7 @@ from concoord.exception import CallTimeoutError, OverloadedError
 from concoord.proxy import Lock
 
 
+@pytest.mark.long
 def test_refused_calls_never_run_although_the_leader_dies(office):
     office.open()
     report, leader = office.report("", office.new_session(timeout=1)), office.leader()
@@ -29,6 +30,7 @@ def test_refused_calls_never_run_although_the_leader_dies(office):
     assert all(done.count(label) == 1 for label, error in enumerate(errors) if not error)
 
 
+@pytest.mark.long
 def test_burst_is_refused_although_its_method_was_quick(office):
     office.open(size=1)
     for _ in range(100):
@@ -76,6 +78,7 @@ def test_calls_beyond_the_limit_of_bytes_wait_in_the_client(office):
     assert [call.result() for call in calls] == [None] * 80
 
 
+@pytest.mark.long
 def test_gateway_answers_overload_with_503(office):
     office.open("--apply-timeout=1h", size=1)
     api = office.api("--timeout=3s")
@@ -95,6 +98,7 @@ def reads_of(office, n):
     return sum(it["calls"] for it in methods if it["method"] == "look")
 
 
+@pytest.mark.long
 def test_followers_read_the_latest_state(office):
     office.open()
     reader = office.report(session=office.new_session(reads="followers"))
@@ -115,6 +119,7 @@ def test_followers_read_the_latest_state(office):
         assert office.report().render() == len(reader.look())
 
 
+@pytest.mark.long
 def test_learners_on_the_host_of_the_only_voter_share_the_reads(office):
     office.open(size=1)
     for n in 1, 2:

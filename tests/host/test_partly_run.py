@@ -59,6 +59,7 @@ def draw_plan(draws, failure, *, may_get, depth=0):
     return plan
 
 
+@pytest.mark.long_after(2)
 @pytest.mark.parametrize("seed", range(3))
 def test_state_agrees_with_what_the_error_promises(session, seed):
     draws = random.Random(seed)

@@ -2,6 +2,7 @@
 
 import math
 
+import pytest
 from support.ledger_site import Site
 from support.waiting import until
 
@@ -16,6 +17,7 @@ def test_digest_shows_the_last_digit_of_one_result(monkeypatch):
     assert [name for name in before if before[name] != after[name]] == ["results of math"]
 
 
+@pytest.mark.long
 def test_peer_with_other_zone_data_is_named_and_serves(site: Site, tmp_path):
     def use_zone_data(version):
         (folder := tmp_path / version).mkdir(exist_ok=True)

@@ -315,6 +315,7 @@ def test_unions_in_the_text_of_a_json_field_are_counted(monkeypatch: pytest.Monk
         decode(encode(raw(Route, text="{")))
 
 
+@pytest.mark.long
 def test_all_models_of_a_call_share_one_budget(shop: Any) -> None:
     routes = [raw(Route, first=turns(10)), built(Route, first=turns(10))]
     shop.echo(None)  # a call of an object that exists takes a shorter way

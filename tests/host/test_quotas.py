@@ -132,6 +132,7 @@ def test_full_cluster_refuses_additions_and_serves_everything_else(replicas: Lim
     replicas.until(lambda: "within its quotas again" in replicas.log(0))
 
 
+@pytest.mark.long
 def test_hosted_objects_are_not_created_and_then_not_written(replicas: Limited) -> None:
     replicas.begin(3)
     for name in range(20):
@@ -157,6 +158,7 @@ def test_hosted_objects_are_not_created_and_then_not_written(replicas: Limited) 
     replicas.compare()
 
 
+@pytest.mark.long
 def test_memory_quota_counts_what_stays_in_memory(replicas: Limited) -> None:
     replicas.begin(1, "--memory-quota", "8MiB")
     for name in range(200):
@@ -228,6 +230,7 @@ def test_schedule_continues_after_a_refusal(replicas: Limited) -> None:
     assert schedule.take(timeout=60).due > run.due
 
 
+@pytest.mark.long
 def test_refusal_survives_failover_and_restart_until_data_is_deleted(replicas: Limited) -> None:
     replicas.begin(3, "--quota", "2MiB")
     values = Map(session=replicas.session)

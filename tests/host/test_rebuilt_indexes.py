@@ -73,6 +73,7 @@ def check_rebuilt(cluster):
             db.get(Order, "c").set({"receipt": 5})
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("size", [1, 3])
 def test_first_search_finds_the_objects_with_none(cluster):
     for _ in range(2):
@@ -81,6 +82,7 @@ def test_first_search_finds_the_objects_with_none(cluster):
     cluster.compare()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1])
 def test_restored_backup_of_the_earlier_release_is_rebuilt(cluster):
     cluster.restart()
@@ -88,6 +90,7 @@ def test_restored_backup_of_the_earlier_release_is_rebuilt(cluster):
     check_rebuilt(cluster)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1])
 def test_search_that_might_miss_rows_is_refused_while_the_rebuild_fails(cluster):
     cluster.ask("call", "scribble")

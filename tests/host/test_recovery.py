@@ -50,6 +50,7 @@ def test_tokens_grow_with_each_restore_of_the_same_backup(tmp_path: Path) -> Non
     assert issued[-1] < 2**53
 
 
+@pytest.mark.long
 def test_state_that_cannot_be_saved_is_reported_and_delays_a_join(tmp_path: Path) -> None:
     def metric() -> str:
         with urllib.request.urlopen(f"http://{leader.address}/metrics") as answer:

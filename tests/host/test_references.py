@@ -259,6 +259,7 @@ def upgrade(cluster, source):
     return cluster.run("upgrade", "lending.Desk", "-b", cluster.bootstrap)
 
 
+@pytest.mark.long
 def test_upgrade_lists_all_misfits_of_all_classes_in_one_go(cluster):
     loose = SOURCE.replace(", unique=True", "").replace('concoord.each("tags"), ', "")
     for parent in "Author", "Book":
@@ -313,6 +314,7 @@ def test_erasure_warns_of_an_undone_removal_also_after_a_checkpoint(cluster):
             concoord.remove(db.get(Author, "ann"), erase=True)
 
 
+@pytest.mark.long
 def test_erasing_cascade_survives_an_upgrade_and_a_restart(cluster):
     slow = SOURCE.replace("class Book:", f"class Book:\n{SLOW_HOOK}")
     (cluster.folder / "lending.py").write_text(slow)
@@ -356,6 +358,7 @@ def test_hook_that_crashes_does_not_stop_a_cascade(cluster):
         assert (list(db.objects(Loan)), db.get(Desk, "returns").read_notes()) == ([], ["1", "3"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "count", [3000, pytest.param(100_000, marks=[pytest.mark.long, pytest.mark.timeout(1800)])]
 )

@@ -108,6 +108,7 @@ def client_with(tmp_path, monkeypatch):
     forget()
 
 
+@pytest.mark.long
 def test_clients_with_old_code_go_on_after_a_rename(desks, client_with):
     old = client_with("old_values")
     desk = desks.desk()
@@ -139,6 +140,7 @@ def test_clients_with_old_code_go_on_after_a_rename(desks, client_with):
         desk.fail()
 
 
+@pytest.mark.long
 def test_rollback_gives_values_their_names_back(desks, client_with):
     desks.desk().keep(client_with("old_values").samples())
     desks.write("new_values")

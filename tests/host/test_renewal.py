@@ -84,6 +84,7 @@ def check_renewed(cluster):
     shutil.rmtree(code)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 def test_first_call_finds_the_present_class_and_no_class_of_the_user_is_migrated(cluster):
     cluster.restart()
@@ -105,6 +106,7 @@ def test_rollback_undoes_the_upgrade_of_the_user_and_not_the_renewal(cluster):
     check_renewed(cluster)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1])
 def test_restored_backup_of_the_earlier_release_is_renewed(cluster):
     cluster.ask("snapshot", "save", "backup")
@@ -115,6 +117,7 @@ def test_restored_backup_of_the_earlier_release_is_renewed(cluster):
     assert cluster.ask("call", "count") == "1\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1])
 def test_object_that_cannot_be_saved_delays_the_renewal_and_stops_no_call(cluster):
     cluster.ask("call", "scribble")

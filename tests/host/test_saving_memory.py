@@ -31,6 +31,7 @@ SHAPES = {
 }
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs the figures of Linux")
 @pytest.mark.parametrize("shape", SHAPES)
 def test_replica_and_worker_together_make_one_copy_of_the_changes(site: Site, shape):

@@ -23,6 +23,7 @@ def results(method, secret, version=4):
         return worker.call(method)
 
 
+@pytest.mark.long
 @pytest.mark.heavy
 def test_random_values_depend_on_the_secret_from_version_4_on():
     one, other = results("draw", b"one"), results("draw", b"other")
@@ -65,6 +66,7 @@ def test_reads_at_two_replicas_draw_different_values():
     assert peek() != peek()
 
 
+@pytest.mark.long
 def test_joined_restarted_and_migrating_workers_have_the_same_secret(site: Site):
     site.form(3)
     with concoord.connect(site.address()) as ledger:

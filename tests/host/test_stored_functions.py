@@ -149,6 +149,7 @@ def test_upgrade_is_refused_while_a_stored_lambda_uses_a_name_that_has_gone(shop
             assert new.call("count", "b") == 5
 
 
+@pytest.mark.long
 def test_cluster_begins_with_a_lambda_and_upgrades_and_exports_it(site: Site):
     first = FIXED.replace("DLock()", "DLock(); self.step = lambda by=2: by")
     source = with_method("run(self)", "return self.step()", source=first)

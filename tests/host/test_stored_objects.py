@@ -324,6 +324,7 @@ def test_crashing_timer_costs_no_hook() -> None:
         assert (look(worker, 1, "texts"), look(worker, 1, of=HOOKED)) == ([], [7])
 
 
+@pytest.mark.long
 @pytest.mark.heavy
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 def test_evicted_objects_with_cycles_are_freed() -> None:
@@ -335,6 +336,7 @@ def test_evicted_objects_with_cycles_are_freed() -> None:
         assert int(re.search(r"VmHWM:\s*(\d+)", status)[1]) < 150_000
 
 
+@pytest.mark.long
 @pytest.mark.heavy
 def test_many_timers_fire_in_bounded_steps_but_before_a_call(accounts: WorkerProcess) -> None:
     accounts.apply(*(call(name, "later", 1) for name in range(1200)))

@@ -19,6 +19,7 @@ from support.waiting import until
 import concoord
 
 
+@pytest.mark.long
 def test_class_changes_under_load_without_a_failed_call(site: Site) -> None:
     site.form(3)
     with site.under_load() as ledger:
@@ -59,6 +60,7 @@ def test_class_changes_under_load_without_a_failed_call(site: Site) -> None:
             ledger.fee()
 
 
+@pytest.mark.long
 def test_parked_calls_timers_watches_and_locks_survive(site: Site) -> None:
     site.form(1)
     with (
@@ -84,6 +86,7 @@ def test_parked_calls_timers_watches_and_locks_survive(site: Site) -> None:
         assert "release" in repr(next(changes))
 
 
+@pytest.mark.long
 def test_failed_upgrades_leave_the_old_class_running(site: Site) -> None:
     site.form(1)
     endless = with_migration("print('migrating')", "while True: pass")
@@ -110,6 +113,7 @@ def test_failed_upgrades_leave_the_old_class_running(site: Site) -> None:
             ledger.fee()
 
 
+@pytest.mark.long
 def test_restarted_replica_runs_the_code_of_the_cluster(site: Site) -> None:
     site.form(1)
     site.kill()
@@ -139,6 +143,7 @@ def test_replica_that_missed_upgrades_migrates_or_installs_the_state(site: Site)
         until(lambda: "has taken the leader's state at entry" in site.log(2))
 
 
+@pytest.mark.long
 def test_backup_is_migrated_to_a_newer_class(site: Site) -> None:
     site.form(1)
     with concoord.connect(site.address()) as ledger:
@@ -244,6 +249,7 @@ def test_upgrade_does_not_wait_for_a_new_replica_that_needs_a_checkpoint(site: S
         assert upgrade.wait() == 0, upgrade.stderr.read()
 
 
+@pytest.mark.long
 def test_flood_of_calls_waits_for_the_end_of_an_upgrade(site: Site) -> None:
     source = with_method("measure(self, data)", "return len(data)")
     site.write(0, source)
@@ -337,6 +343,7 @@ def test_timer_whose_method_the_old_class_lacks_blocks_no_upgrade(site: Site) ->
     site.upgrade(FIXED)
 
 
+@pytest.mark.long
 def test_sentinel_keeps_its_identity_while_any_of_its_names_stays(site: Site) -> None:
     site.form(1)
     swap = "was, self.mark = vars(self).get('mark'), MISSING", "return was is MISSING"

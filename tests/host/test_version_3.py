@@ -88,6 +88,7 @@ def test_types_of_older_records_are_unknown_until_the_table_is_empty(worker):
     assert "type version3:Order" in listed_types(worker)
 
 
+@pytest.mark.long
 @pytest.mark.heavy
 def test_plain_objects_need_no_read_but_others_keep_their_trial_load():
     with WorkerProcess(ORDER, cached_objects=5000) as worker:

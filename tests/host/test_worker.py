@@ -255,6 +255,7 @@ def test_error_says_why_a_class_cannot_be_loaded(name: str, words: str, tmp_path
         assert words in sentence
 
 
+@pytest.mark.long
 def test_worker_starts_with_a_deterministic_environment(tmp_path) -> None:
     (tmp_path / "looks.py").write_text(
         "import os, sys\n"
@@ -278,6 +279,7 @@ def test_worker_ignores_ctrl_c(worker: WorkerProcess) -> None:
     assert worker.call("increment") == 10
 
 
+@pytest.mark.long
 def test_damaged_frame_ends_the_worker() -> None:
     worker = WorkerProcess()
     worker.socket.sendall(struct.pack("<III", 1, 0, 0) + b"x")
@@ -289,6 +291,7 @@ def test_damaged_frame_ends_the_worker() -> None:
         worker.process.wait()
 
 
+@pytest.mark.long
 @pytest.mark.heavy
 def test_fingerprint_contains_further_classes_in_any_order() -> None:
     def code(*names: str) -> dict[str, str]:

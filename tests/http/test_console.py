@@ -93,6 +93,7 @@ def test_count_continues_after_the_leader_is_killed_in_the_console(dev: Dev, pag
     expect(card(page, leader)).to_contain_text("Up to date")
 
 
+@pytest.mark.long
 def test_console_shows_holder_waiter_load_and_lag(cluster: Cluster, tmp_path: Path) -> None:
     cluster.start("concoord.object.counter.Counter", 3)
     with (
@@ -127,6 +128,7 @@ def test_console_shows_holder_waiter_load_and_lag(cluster: Cluster, tmp_path: Pa
         check_phone(page)
 
 
+@pytest.mark.long
 def test_outage_is_shown_within_two_seconds(cluster: Cluster) -> None:
     cluster.start("concoord.object.counter.Counter", 3)
     with gateway(cluster.bootstrap) as api, console(api.url) as page:

@@ -162,6 +162,7 @@ def test_annotations_decide_what_a_bare_input_is(page):
     expect(form.locator("output")).to_have_text("""→ "('[1.10', [Decimal('1.10')], 1.1)\"""")
 
 
+@pytest.mark.long
 def test_what_the_history_and_the_table_show_can_be_typed_into_a_form(shop, page):
     for number, value in enumerate(VALUES):
         shop.db.get(Box, f"shown-{number:02}").put(value)
@@ -213,6 +214,7 @@ def test_folder_has_no_counter_that_nobody_made(page):
     expect(classes.get_by_role("link", name="Counter")).to_have_count(0)
 
 
+@pytest.mark.long
 def test_reference_links_to_any_name_and_shows_it_as_it_is(shop, page):
     for number, name in enumerate(ODD_NAMES):
         shop.db.get(Customer, name, email=f"{name}@odd").order(f"odd-{number}", 1)
@@ -323,6 +325,7 @@ def begin_edits(shop, page, name, content):
     return box
 
 
+@pytest.mark.long
 def test_edit_takes_what_the_history_shows(shop, page):
     values = VALUES + CONTAINERS
     texts = []
@@ -344,6 +347,7 @@ def test_edit_takes_what_the_history_shows(shop, page):
         assert repr(box.content[key]) == repr(value), text
 
 
+@pytest.mark.long
 def test_edit_changes_a_type_only_if_the_input_needs_that(shop, page):
     cases = [
         (None, '{"$date": "2027-01-31"}', False, datetime.date(2027, 1, 31)),
@@ -368,6 +372,7 @@ def test_edit_changes_a_type_only_if_the_input_needs_that(shop, page):
     expect(page.get_by_label("Allow another type")).not_to_be_checked()
 
 
+@pytest.mark.long
 def test_edit_takes_what_the_state_shows(shop, page):
     box = shop.db.get(Box, "unchanged")
     content = {f"key.{number}": value for number, value in enumerate(VALUES + CONTAINERS)}
@@ -394,6 +399,7 @@ def test_edit_takes_what_the_state_shows(shop, page):
     assert "key.1" not in box.content
 
 
+@pytest.mark.long
 def test_edit_loses_nothing_that_the_state_omits(shop, page):
     box = shop.db.get(Box, "omitted")
     box.fill()
@@ -439,6 +445,7 @@ def test_click_on_an_item_without_a_path_chooses_its_container(shop, page):
     expect(delete).to_be_hidden()
 
 
+@pytest.mark.long
 def test_dead_jobs_are_announced_with_their_reason(shop, page):
     jobs = Jobs(session=shop.db, name="billing")
 
@@ -474,6 +481,7 @@ def test_dead_jobs_are_announced_with_their_reason(shop, page):
     assert page.evaluate("document.documentElement.scrollWidth") <= PHONE_WIDTH
 
 
+@pytest.mark.long
 def test_search_takes_a_time_as_the_table_shows_it_and_none(shop, page):
     shop.db.get(Customer, "gone", email="gone@example.org").close_account()
     page.goto("/#/objects?class=Customer&prefix=gone")
@@ -499,6 +507,7 @@ def test_search_takes_a_time_as_the_table_shows_it_and_none(shop, page):
     expect(page.locator("#page")).to_contain_text("Expected a value at the end.")
 
 
+@pytest.mark.long
 def test_counts_say_whether_they_count_entries_or_objects(page):
     page.goto("/#/objects?class=Order&index=by_tag")
     amount = page.locator("#page .panel .heading").last
@@ -520,6 +529,7 @@ def test_search_offers_to_create_only_if_nothing_matches(page):
     expect(panel(page, "Unique values")).to_contain_text("Zoë")
 
 
+@pytest.mark.long
 def test_pages_keep_the_focus_and_the_position(page):
     page.set_viewport_size({"width": 1280, "height": 400})
     page.goto("/#/objects?class=Order&index=by_tag&value0=bulk")

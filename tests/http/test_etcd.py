@@ -59,6 +59,7 @@ def dev(tmp_path_factory):
         yield dev
 
 
+@pytest.mark.long
 def test_each_replica_of_dev_is_healthy_and_lists_all_urls(dev):
     def listed(url):
         members = ask(url, "cluster/member/list")["members"]
@@ -97,6 +98,7 @@ def test_example_of_the_guide_runs(dev):
         assert names["keys"].get("/config/mode") == b"safe"
 
 
+@pytest.mark.long
 def test_export_history_console_and_backup_have_the_keys(dev, tmp_path):
     lease = ask(dev.urls[0], "lease/grant", TTL=600)["ID"]
     for key, value in [("/shown", "old"), ("/shown", "new"), ("/gone", "x")]:
@@ -128,6 +130,7 @@ def test_export_history_console_and_backup_have_the_keys(dev, tmp_path):
         assert int(ask(f"http://127.0.0.1:{port}", "lease/timetolive", ID=lease)["TTL"]) > 500
 
 
+@pytest.mark.long
 def test_bad_requests_get_the_cause(dev):
     def refusal(body, **options):
         response = httpx.post(f"{dev.urls[0]}/v3/kv/put", content=body, **options)
@@ -141,6 +144,7 @@ def test_bad_requests_get_the_cause(dev):
     assert refusal('{"key": "YQ=="}', headers={"Origin": "https://example.com"})[0] == 403
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("connection", ["keep-alive", "close"])
 @pytest.mark.parametrize(("path", "cause"), [("put", "request is too large"), ("set", "no such")])
 def test_client_that_sends_all_before_it_reads_gets_the_cause(dev, path, cause, connection):
@@ -230,6 +234,7 @@ def test_local_object_raises_the_errors_of_the_package():
     assert (keys.get("a"), len(keys)) == (b"2", 1)
 
 
+@pytest.mark.long
 def test_short_name_in_a_token_opens_the_keys_only_if_it_means_the_built_in_class(tmp_path):
     def put(client_name):
         words = "key", "client", client_name, "--call", "Keyspace/*", "-b", cluster.bootstrap

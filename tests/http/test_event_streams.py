@@ -183,12 +183,14 @@ def test_only_a_named_origin_is_allowed_and_it_still_needs_a_token(api: Api) -> 
         assert b"one origin" in subprocess.run(command, capture_output=True, check=False).stderr
 
 
+@pytest.mark.long
 def test_dev_allows_a_named_origin(tmp_path: Path) -> None:
     with Dev(tmp_path, "--allow-origin", SITE) as dev:
         assert dev.ask("GET", "call/Map/size", Origin=SITE) == 0
         assert dev.ask("GET", "call/Map/size", Origin=f"{SITE}:444") == "403 cross-site"
 
 
+@pytest.mark.long
 def test_slow_reader_gets_an_error_and_delays_nobody(cluster: Cluster, api: Api) -> None:
     run("quota", "-b", cluster.address, "--events", "2MiB")
     with (
@@ -329,6 +331,7 @@ def test_each_event_arrives_once_through_kills_of_gateways_workers_and_replicas(
         assert received == list(range(1, count + 1))
 
 
+@pytest.mark.long
 def test_backup_has_its_events_and_refuses_later_positions(tmp_path: Path) -> None:
     backup, folder = tmp_path / "backup", CLASSES
     with Replicas() as old, Replicas() as new:

@@ -40,6 +40,7 @@ def waiters(api: Api, object_path: str) -> int:
     return len(api.ask("GET", f"objects/{object_path}")["waiters"])
 
 
+@pytest.mark.long
 @pytest.mark.pages
 def test_examples_of_the_guide_print_what_it_shows(dev: Dev) -> None:
     require("curl", "jq")
@@ -59,6 +60,7 @@ def test_openapi_document_lists_each_problem() -> None:
     assert re.findall(r'\((\d+), "(\S+)"', source) == re.findall(r"- (\d+) `(\S+)`", document) != []
 
 
+@pytest.mark.long
 def test_call_with_a_key_runs_once_at_two_gateways_at_the_same_time(dev: Dev) -> None:
     def issue(api: Api, key: int) -> int:
         path = "call/Invoices/issue?name=race"
@@ -222,6 +224,7 @@ def test_missing_forged_and_foreign_tokens_are_refused(dev: Dev, tmp_path: Path)
         assert Api(dev.url, token).ask("GET", "status") == "401 invalid-token"
 
 
+@pytest.mark.long
 def test_token_has_only_its_rights_and_loses_them_when_revoked(dev: Dev) -> None:
     web = Api(dev.url, dev.key("client", "web", "--call", "visits", "--read", "secret"))
     assert web.ask("POST", "call/Counter/increment_and_get?name=visits") == 1

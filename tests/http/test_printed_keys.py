@@ -80,7 +80,7 @@ def keys(served):
         concoord.remove(concoord.proxy_for(Key)(session=served.session, name=row.name))
 
 
-@pytest.mark.long_after(2)
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(20))
 def test_key_from_the_gateway_finds_its_row(keys, seed):
     generator = random.Random(seed)
@@ -93,6 +93,7 @@ def test_key_from_the_gateway_finds_its_row(keys, seed):
             assert row["name"] in keys.names(f"value={value}&value=g", "by_both"), key
 
 
+@pytest.mark.long
 def test_key_from_the_command_finds_its_row(keys):
     keys.store("\t\n", 'say "hi"', b"i\xb7\x1d", dt.timedelta(-1), (Color.RED, -math.inf, NOON))
     for line in keys.cluster.ask("objects", "find", "Key.by_key").splitlines()[1:]:

@@ -117,6 +117,7 @@ def worker(cluster, tmp_path):
     return worker
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_worker_limits_its_jobs_and_hands_them_back_at_a_signal(cluster, worker, number):
     with Jobs(cluster.address, name="worker") as jobs:

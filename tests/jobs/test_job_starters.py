@@ -269,6 +269,7 @@ def test_job_cleans_up_and_is_erased_with_the_parent_of_its_starter(tmp_path, pl
         assert not concoord.exists(tenant)
 
 
+@pytest.mark.long
 def test_job_finds_its_starter_after_its_class_was_renamed(tmp_path, monkeypatch):
     source = Path(budgets.__file__)
     shutil.copy(source, tmp_path / "shops.py")

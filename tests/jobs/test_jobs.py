@@ -626,6 +626,7 @@ def test_worker_whose_token_may_not_store_steps_takes_no_job(cluster, tmp_path):
         assert operator.show(handle.id)["attempts"] == []
 
 
+@pytest.mark.long
 def test_upgrade_adds_the_classes_that_jobs_need(tmp_path):
     def upgrade(*words):
         command = [*CONCOORD, "upgrade", "-b", cluster.address, *words]
@@ -645,6 +646,7 @@ def test_upgrade_adds_the_classes_that_jobs_need(tmp_path):
         assert "__concoord_needs__" in upgrade("--remove", "JobPage").stderr
 
 
+@pytest.mark.long
 def test_jobs_in_each_state_survive_a_migration_and_a_restart(tmp_path, monkeypatch):
     (tmp_path / "till.py").write_text("class Till:\n    pass\n")
     monkeypatch.chdir(tmp_path)

@@ -279,6 +279,7 @@ class World:
         assert len(self.objects.names(StoredJob)) == len(self.jobs)
 
 
+@pytest.mark.long_after(2)
 @pytest.mark.heavy
 @pytest.mark.parametrize("seed", range(6))
 def test_queue_behaves_like_its_model(seed):

@@ -48,7 +48,7 @@ def faults_in(lines):
 
 @pytest.mark.heavy
 @pytest.mark.timeout(600)
-@pytest.mark.long_after(1)
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(8))
 def test_no_step_runs_after_its_task_has_seen_its_failure(tmp_path, seed):
     def start_worker():

@@ -517,6 +517,7 @@ def quiet(caplog):
         caplog.set_level("CRITICAL", logger)
 
 
+@pytest.mark.long
 @pytest.mark.heavy
 @pytest.mark.parametrize("is_async", [False, True], ids=["threads", "asyncio"])
 @pytest.mark.parametrize("seeds", [range(12), *LONG_PARTS], ids=lambda it: f"{it[0]}..{it[-1]}")

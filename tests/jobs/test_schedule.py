@@ -349,6 +349,7 @@ def test_hourly_job_runs_in_both_repeated_hours():
     assert rule.after(first_ms) == first_ms + 3_600_000
 
 
+@pytest.mark.long
 def test_replicas_need_no_time_zone_data_and_keep_the_schedule_on_disk(monkeypatch, tmp_path):
     zone = ZoneInfo("America/New_York")
     # Hide both sources of the data from the replicas: the system's files and the package.
@@ -367,6 +368,7 @@ def test_replicas_need_no_time_zone_data_and_keep_the_schedule_on_disk(monkeypat
         assert schedule.next_due() == run.due + DAY
 
 
+@pytest.mark.long
 def test_cluster_stores_the_source_so_that_releases_agree(cluster, tmp_path):
     # A Python whose `concoord.object.schedule` is that of another release.
     (tmp_path / "schedule.py").write_text(inspect.getsource(hosted) + "# new\n")

@@ -88,7 +88,7 @@ def test_backup_arrives_whole(replicas):
     check_contents(replicas)
 
 
-@pytest.mark.long_after(1)
+@pytest.mark.long
 @pytest.mark.parametrize("is_first_missing", [True, False])
 def test_backup_arrives_whole_at_three_replicas(replicas, is_first_missing):
     restore(replicas)
@@ -172,6 +172,7 @@ def test_restore_needs_trust_and_the_classes(replicas):
     assert "no module named 'archive'" in replicas.log(0)
 
 
+@pytest.mark.long
 def test_replace_moves_the_data_only_if_the_classes_load_and_the_folder_is_free(replicas):
     def files(folder: str) -> dict[str, bytes]:
         return {it.name: it.read_bytes() for it in (replicas.folder / folder).iterdir()}

@@ -33,6 +33,7 @@ def check_members(stored: Stored) -> None:
     assert sorted(member["id"] for member in members) == stored.recorded["members"]
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("size", [1, 3])
 def test_hanging_call_is_skipped_and_all_else_stays(stored, size):
     stored.serve(range(size), *OPTIONS)
@@ -43,6 +44,7 @@ def test_hanging_call_is_skipped_and_all_else_stays(stored, size):
     check_members(stored)
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("size", [3])
 def test_majority_skips_the_hanging_call_although_one_of_two_needs_a_snapshot(stored):
     stored.serve([0, 1], *OPTIONS)

@@ -68,6 +68,7 @@ def test_folder_has_the_recorded_answers(unpack, opened, name):
         check_continuation(stored, session)
 
 
+@pytest.mark.long
 def test_unused_counter_of_an_old_folder_is_hidden(project, unpack, opened):
     stored = unpack("2.4/closed-folder")
     stored.use_stored_python()
@@ -78,6 +79,7 @@ def test_unused_counter_of_an_old_folder_is_hidden(project, unpack, opened):
         assert not concoord.exists(session.get(concoord.proxy.Counter))
 
 
+@pytest.mark.long
 def test_folder_has_the_answers_of_its_partial_checkpoint(unpack, opened):
     stored = unpack("2.4/killed-after-partial-checkpoint")
     stored.use_stored_python()
@@ -89,6 +91,7 @@ def test_folder_has_the_answers_of_its_partial_checkpoint(unpack, opened):
         check_answers(stored, session)
 
 
+@pytest.mark.long
 def test_folder_of_python_3_10_opens_without_that_python(unpack, opened):
     stored = unpack("2.4/python-3.10")
     assert stored.recorded["python"] == [3, 10]
@@ -97,6 +100,7 @@ def test_folder_of_python_3_10_opens_without_that_python(unpack, opened):
         check_continuation(stored, session)
 
 
+@pytest.mark.long
 def test_backup_of_python_3_10_fills_a_folder_without_that_python(unpack, opened):
     stored = unpack("2.4/python-3.10")
     shutil.rmtree(stored.folder / "data")
@@ -105,6 +109,7 @@ def test_backup_of_python_3_10_fills_a_folder_without_that_python(unpack, opened
         check_answers(stored, session)
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize(
     ("name", "source"),
     [("closed-folder", "backup"), ("archive", "archive"), ("python-3.10", "backup")],
@@ -119,6 +124,7 @@ def test_restored_cluster_has_the_recorded_answers(unpack, name, source):
     check_continuation(stored, stored.session())
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("release", RELEASES)
 def test_killed_replica_has_the_recorded_answers(unpack, release):
     stored = unpack(f"{release}/killed-1", size=1)
@@ -131,7 +137,7 @@ def test_killed_replica_has_the_recorded_answers(unpack, release):
     check_continuation(stored, stored.session())
 
 
-@pytest.mark.long_after(2)
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("name", ["2.4/stopped-3", *(f"{it}/killed-3" for it in RELEASES)])
 @pytest.mark.parametrize("missing", ["longest", None, "middle", "shortest"])
 def test_replicas_with_logs_of_different_lengths_have_the_recorded_answers(unpack, name, missing):

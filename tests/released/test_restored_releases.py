@@ -25,6 +25,7 @@ def exported(stored: Stored, *source: str) -> dict[tuple[str, str], list[object]
     return objects
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("release", ["2.0", "2.1", "2.2", "2.3", "2.4"])
 def test_running_cluster_takes_the_backup_of_a_release(tmp_path, release: str) -> None:
     with Stored(tmp_path, release, size=0) as stored:

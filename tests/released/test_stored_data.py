@@ -41,6 +41,7 @@ def stored(tmp_path, monkeypatch) -> Iterator[Stored]:
         yield stored
 
 
+@pytest.mark.long
 def test_backup_is_exported_as_it_is_after_the_conversion(stored):
     def export(*words: str) -> dict[tuple[str, str], list[dict]]:
         objects: dict[tuple[str, str], list[dict]] = {}
@@ -138,6 +139,7 @@ def test_backup_has_every_value_with_its_stored_code(stored):
     check_continuation(stored, gateway)
 
 
+@pytest.mark.long
 def test_backup_has_every_value_after_migration_to_the_code_of_this_build(stored):
     shutil.copy(CLASSES / "depot.py", stored.folder)
     stored.restore_backup(*HOSTED)
@@ -148,6 +150,7 @@ def test_backup_has_every_value_after_migration_to_the_code_of_this_build(stored
     check_continuation(stored, gateway)
 
 
+@pytest.mark.long
 def test_stored_holders_and_waiters_end_with_their_sessions(stored):
     stored.use_stored_python()
     stored.restore_backup()
@@ -165,6 +168,7 @@ def test_stored_holders_and_waiters_end_with_their_sessions(stored):
     assert describe(RateLimiter) == {"0 waiting"}
 
 
+@pytest.mark.long
 def test_schedules_keep_their_rules_and_runs_and_gain_the_methods_of_this_build(stored):
     stored.use_stored_python()
     stored.restore_backup()

@@ -69,7 +69,7 @@ def test_hosted_objects_jobs_and_schedules_continue(stored, source):
             assert reminder.note == "after a day"
 
 
-@pytest.mark.long_after(1)
+@pytest.mark.long
 @pytest.mark.parametrize("release", ["2.1", "2.4", "2.2", "2.3"])
 def test_single_replica_passes_its_values_to_two_others(stored, release):
     def check() -> None:
@@ -90,6 +90,7 @@ def test_single_replica_passes_its_values_to_two_others(stored, release):
     check()
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("release", ["2.2", "2.3", "2.4"])
 @pytest.mark.parametrize("source", ["data folder", "backup", "archive"])
 def test_indexes_items_blocks_and_stored_failures_continue(stored, source):
@@ -124,6 +125,7 @@ def test_indexes_items_blocks_and_stored_failures_continue(stored, source):
     assert "Upgraded" not in (stored.folder / "code/stockroom.py").read_text()
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("release", ["2.3", "2.4"])
 @pytest.mark.parametrize("source", ["data folder", "backup", "archive"])
 def test_secrets_references_migrations_and_races_continue(stored, source):
@@ -151,6 +153,7 @@ def test_secrets_references_migrations_and_races_continue(stored, source):
             assert chosen.result(PATIENCE_SECONDS) == (earlier, ("quick", earlier), 1)
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("release", ["2.4"])
 @pytest.mark.parametrize("source", ["data folder", "backup", "archive"])
 def test_edits_salted_draws_and_numbers_of_a_class_continue(stored, source):
@@ -172,6 +175,7 @@ def test_edits_salted_draws_and_numbers_of_a_class_continue(stored, source):
         assert list(raffle.drawn()) == [0, 1, 3]
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("release", ["2.4"])
 @pytest.mark.parametrize("source", ["data folder", "backup"])
 def test_number_of_a_migration_that_has_run_stays_taken(stored, source):
@@ -186,6 +190,7 @@ def test_number_of_a_migration_that_has_run_stays_taken(stored, source):
     assert "count_migration" in refusal.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("release", ["2.4"])
 def test_closed_folder_is_exported_and_opens(stored, project):
     exported = map(json.loads, stored.output("export", "-b", "./folder").splitlines())
@@ -197,6 +202,7 @@ def test_closed_folder_is_exported_and_opens(stored, project):
     assert project.output(f"{OPEN_FOLDER}print(it.draw())") == "2"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("release", ["2.4"])
 def test_closed_folder_is_converted_by_its_stored_outlines(stored, project, monkeypatch):
     # No worker can run the stored code on this Python, and the fields have changed their places.

@@ -237,6 +237,7 @@ def ask_copy(copy: duckdb.DuckDBPyRelation, query: str) -> list[Any]:
     return copy.query("unused", query).fetchall()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "examples", [8, pytest.param(400, marks=[pytest.mark.long, pytest.mark.timeout(3600)])]
 )

@@ -126,6 +126,7 @@ print(db.sql(query, params=["ada"]).fetchall())
 """
 
 
+@pytest.mark.long
 def test_decimals_in_a_dataclass_are_summed_and_printed_exactly(project: Project) -> None:
     project.write("billing.py", BILLING)
     assert project.output(INVOICING) == "[(1, Decimal('17.05'))]"
@@ -137,6 +138,7 @@ def test_decimals_in_a_dataclass_are_summed_and_printed_exactly(project: Project
     ]
 
 
+@pytest.mark.long
 def test_folder_is_read_while_it_is_open_and_without_its_code(project: Project) -> None:
     with project.running(OPEN + "cart.add(1)") as program:
         assert program.ask("db.sql('SELECT items FROM Cart').fetchall()") == "[([1],)]"
@@ -147,6 +149,7 @@ def test_folder_is_read_while_it_is_open_and_without_its_code(project: Project) 
     assert json.loads(project.command(*ITEMS).stdout) == [{"items": [1]}]
 
 
+@pytest.mark.long
 def test_closed_folder_has_the_defaults_and_columns_of_its_classes(project: Project, monkeypatch):
     def ask(query: str) -> list[tuple]:
         rows = json.loads(project.command("sql", query, "--json", "-b", "./data").stdout)
@@ -199,6 +202,7 @@ def test_kill_during_the_copy_of_a_closed_folder_leaves_no_file(project: Project
     assert list(temporary.iterdir()) == []
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize("pattern", ["identity", "log-*", "store-*"])
 def test_file_that_the_user_may_not_read_is_no_damage(project: Project, pattern: str) -> None:
     project.output(OPEN + "cart.add(1)")
@@ -223,6 +227,7 @@ def bytes_of_open_files(pid: int, folder: Path) -> int:
     return total
 
 
+@pytest.mark.long
 def test_query_on_a_closed_folder_has_no_temporary_file_with_a_name(project: Project) -> None:
     project.output(OPEN + "cart.add(1)")
     temporary = project.folder / "temporary"
@@ -233,6 +238,7 @@ def test_query_on_a_closed_folder_has_no_temporary_file_with_a_name(project: Pro
     assert json.loads(output) == [{"n": 0}]
 
 
+@pytest.mark.long
 def test_green_threads_run_queries_and_leave_no_files(project: Project, monkeypatch) -> None:
     temporary = project.folder / "temporary"
     temporary.mkdir()
@@ -249,6 +255,7 @@ print([it.get() for it in queries], os.listdir("temporary"))
     assert (done.stdout, done.stderr) == ("[[([1],)], [([1],)]] []\n", "")
 
 
+@pytest.mark.long
 def test_closed_folder_may_be_read_only(project: Project) -> None:
     require("root")
     project.output(OPEN + "cart.add(1)")
@@ -258,6 +265,7 @@ def test_closed_folder_may_be_read_only(project: Project) -> None:
     assert json.loads(subprocess.check_output(command, cwd=project.folder)) == [{"items": [1]}]
 
 
+@pytest.mark.long
 def test_archive_is_read_at_a_time(bank) -> None:
     bank["a"].book(5)
     at = bank.archived()
@@ -269,6 +277,7 @@ def test_archive_is_read_at_a_time(bank) -> None:
         assert json.loads(found) == [{"balance": balance}]
 
 
+@pytest.mark.long
 def test_replica_sends_only_the_named_classes_and_counts_no_backup(tmp_path) -> None:
     with Cluster(tmp_path, "--audit-log", "audit") as cluster:
         cluster.environment.clear()

@@ -189,6 +189,7 @@ def test_all_forms_of_a_query_run(db, address: str) -> None:
         assert db.sql(query).fetchall()
 
 
+@pytest.mark.long
 def test_mistakes_are_explained(db, address: str) -> None:
     with pytest.raises(duckdb.ParserException, match='write the table as "Order"'):
         db.sql("SELECT count(*) FROM order o ORDER BY 1")
@@ -380,6 +381,7 @@ def test_json_keeps_all_digits(address: str) -> None:
     ]
 
 
+@pytest.mark.long
 def test_file_is_private_and_replaced_only_by_a_whole_result(address: str, tmp_path: Path) -> None:
     file = tmp_path / "total.parquet"
     query = """SELECT sum(cents) + (1::BIGINT << 60) AS "a""b" FROM "Order" """
@@ -438,6 +440,7 @@ def test_backup_needs_no_key(address: str, tmp_path: Path) -> None:
         assert "1700" in command(TOTAL, "--backup", "-", "--key", tmp_path / "none", stdin=file)
 
 
+@pytest.mark.long
 def test_each_query_sees_the_same_total_during_transfers_and_a_failover() -> None:
     wallets, opening = 20, 100
     is_over = threading.Event()

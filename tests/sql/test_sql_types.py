@@ -341,6 +341,7 @@ def test_cycles_are_json_and_structs_have_a_limit(db) -> None:
     assert str(relation.types[2]).count("STRUCT") <= 1000
 
 
+@pytest.mark.long
 def test_mixed_column_fails_only_the_queries_that_use_it(db) -> None:
     store(db, [{"owner": it, "fine": at} for at, it in enumerate(["kim", 4, "4", None])])
     for query in (
@@ -367,6 +368,7 @@ def test_mixed_column_fails_only_the_queries_that_use_it(db) -> None:
     assert db.sql(query).fetchall() == [(3,)]
 
 
+@pytest.mark.long
 def test_mixed_field_leaves_the_other_fields_usable(db) -> None:
     amounts = [1.5, 2, math.nan]
     store(db, [{"data": {"cents": it, "it's": it, "item": "tea"}} for it in amounts])
@@ -448,6 +450,7 @@ def test_zeros_of_a_constant_and_a_long_neighbour_disturb_no_decimal(db) -> None
         db.sql("SELECT coalesce(sum(price), 0.05) FROM Shelf")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("stored", [Decimal("0.2"), 2])
 def test_text_that_would_be_rounded_to_its_column_is_refused(db, stored) -> None:
     store(db, [{"price": stored, "code": "0.16"}])
