@@ -49,6 +49,7 @@ __all__ = [
     "builtin_roles",
     "check_path",
     "close_all",
+    "compact_record",
     "convert_old_object",
     "decode",
     "decode_event",
@@ -382,8 +383,8 @@ class Shadow:
     def save(self, roots: Sequence[object]) -> tuple[bool, bytes]:
         """Return `True` and a whole record, or `False` and the bytes to append to the last one."""
 
-    def rewrite(self) -> bytes:
-        """Return a new record of the saved state, without the values that patches have replaced."""
+def compact_record(record: bytes) -> bytes:
+    """Return a patched record without the values that its patches have replaced."""
 
 def whole_pickle(record: bytes) -> bytes:
     """Return the pickle of a record, which may have patches."""

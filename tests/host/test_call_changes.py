@@ -4,12 +4,15 @@ import json
 
 import pytest
 
+import concoord
+from concoord.testing import LocalObjects
+
 pytestmark = pytest.mark.cluster
 
 SHOP = """
+import dataclasses
 import threading
 import concoord
-from concoord._host.runtime.functions import keeping
 
 class BadLogin(Exception):
     pass
@@ -18,12 +21,30 @@ class Unloadable:
     def __reduce__(self):
         return int, ("no number",)
 
+class LoadsAsLock:
+    def __reduce__(self):
+        return threading.Lock, ()
+
 class Tally:
+    __slots__ = "__dict__", "slot"
+
     def __init__(self):
-        self.counts = [0]
+        self.counts, self.slot, self.cache = [0], 0, None
 
     def __getstate__(self):
-        return dict(vars(self))
+        return self.counts, self.slot
+
+    def __setstate__(self, state):
+        (self.counts, self.slot), self.cache = state, None
+
+    @concoord.readonly
+    def cached(self):
+        self.cache = self.counts[0]  # concoord: ignore
+        return self.cache, self.slot
+
+    @concoord.readonly
+    def assign_slot_by_mistake(self):
+        self.slot = 1  # concoord: ignore
 
     def add(self):
         self.counts[0] += 1
@@ -41,11 +62,16 @@ class Tally:
     def assign_by_mistake(self):
         self.counts = [10]  # concoord: ignore
 
+@dataclasses.dataclass
+class Label:
+    text: str = ""
+
 class Cart:
     by_owner = concoord.Index("owner", unique=True)
 
     def __init__(self):
         self.owner, self.items, self.prices = None, [], concoord.SortedDict()
+        self.label = Label()
 
     def add(self, item, fails=False):
         self.items.append(item)
@@ -73,6 +99,18 @@ class Cart:
             concoord.get(Cart, name).add("inner")
         self.items.append(threading.Lock() if kind == "lock" else Unloadable())
 
+    def store_what_loads_as_lock(self):
+        self.items.append(LoadsAsLock())
+
+    def hide(self, secret):
+        self.items.append(secret)
+
+    def copy_from(self, name):
+        self.label = concoord.get(Cart, name).label
+
+    def rename(self, text):
+        self.label.text = text
+
     def helper_fails(self):
         for method in self.add, self._undone:
             try:
@@ -84,7 +122,7 @@ class Cart:
     def _undone(self, item, fails):
         self.add("undone", fails)
 
-    @keeping(BadLogin)
+    @concoord.atomic(keep_on=BadLogin)
     def log_in(self, error):
         self.items.append(error)
         raise BadLogin if error == "BadLogin" else ValueError
@@ -197,14 +235,78 @@ def test_read_stores_nothing_in_a_class_with_its_own_format(run):
         "db.get(shop.Tally, 'other').add_and_read('votes')",
         "tally.add_by_mistake()",
         "assert 'is read-only' in error(tally.assign_by_mistake)",
+        "assert 'is read-only' in error(tally.assign_slot_by_mistake)",
         "assert tally.add() == 2",
+        "assert tally.cached() == (2, 0)",
     )
 
 
-def test_patched_record_is_loaded_and_exported(run, project):
-    run("ada.fill(10_000)", "for item in 'abc': ada.add(item)")
-    run("assert ada.last(4) == (['item 9999', 'a', 'b', 'c'], 3)")
+def test_object_that_loads_with_an_unpicklable_value_can_be_removed(run):
+    run("ada.store_what_loads_as_lock()")
+    run(
+        "assert \"a value that can't be stored\" in error(ada.add, 'tea')",
+        "concoord.remove(ada)",
+        "ada.add('jam')",
+    )
+
+
+def test_later_call_of_a_transaction_may_change_a_stored_copy(run):
+    run(
+        "bob.add('tea')",
+        "with db.transaction(): ada.copy_from('bob'), ada.rename('mine')",
+        "assert (ada.label.text, bob.label.text) == ('mine', '')",
+    )
+
+
+@pytest.mark.long_after(1)
+def test_patched_record_is_edited_queried_exported_and_migrated(run, project):
+    run(
+        "ada.fill(10_000)",
+        "for item in 'abc': ada.add(item)",
+        "concoord.edit(ada, {'items.10001': 'B'})",
+    )
+    expected = ["item 9999", "a", "B", "c"]
     export = project.command("export", "-b", "./data")
     assert export.returncode == 0, export.stderr
     (state,) = (it["state"] for it in map(json.loads, export.stdout.splitlines()) if "state" in it)
-    assert state["items"][-4:] == ["item 9999", "a", "b", "c"]
+    assert state["items"][-4:] == expected
+    query = project.command(
+        "sql", "SELECT items ->> 10001 AS item FROM Cart", "--json", "-b", "./data"
+    )
+    assert json.loads(query.stdout) == [{"item": "B"}], query.stderr
+    migration = "    @concoord.migration(1)\n    def shorten(self):\n        del self.items[:-4]\n"
+    project.write("shop.py", f"{SHOP}\n{migration}")
+    run(f"assert ada.last() == ({expected}, 3), ada.last()")
+
+
+def test_replaced_value_has_left_the_files_when_the_folder_closes(run, project):
+    def has_secret():
+        files = [it for it in project.data.rglob("*") if it.is_file()]
+        return any(b"hunter2" in it.read_bytes() for it in files)
+
+    run("ada.fill(10_000)", "ada.hide('hunter' + '2' * 100)")
+    assert has_secret()
+    run("ada.add('jam')", "concoord.edit(ada, {'items.10000': 'gone'})")
+    assert not has_secret()
+
+
+@pytest.mark.parametrize("keep_on", ["ValueError", [ValueError], ValueError(), SystemExit])
+def test_keep_on_takes_only_exception_classes(keep_on):
+    with pytest.raises(TypeError, match="takes an exception class"):
+        concoord.atomic(keep_on=keep_on)
+
+
+def test_keep_on_is_refused_for_a_class():
+    with pytest.raises(TypeError, match="for a single method"):
+        concoord.atomic(keep_on=ValueError)(type("Login", (), {}))
+
+
+class Login:
+    @concoord.atomic(keep_on=ValueError)
+    def fail(self):
+        raise ValueError
+
+
+def test_keep_on_is_not_ignored_while_the_switch_is_off():
+    with pytest.raises(RuntimeError, match="keep_on"):
+        LocalObjects(Login).get(Login).fail()

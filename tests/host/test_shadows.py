@@ -14,7 +14,7 @@ import pytest
 from support import graphs
 from support.graphs import Changer, Description, Fragile, Hooked, Key, Model, Plain, Row
 
-from concoord._concoord import Shadow, whole_pickle
+from concoord._concoord import Shadow, compact_record, whole_pickle
 from concoord._host.host import Host
 from concoord._host.state import pickling, shapes
 from concoord._host.state.shadows import ShadowHost
@@ -38,6 +38,11 @@ class Stored:
     def load(self):
         (root,) = pickle.loads(whole_pickle(self.record))
         return root
+
+    def compact(self):
+        """Do what a checkpoint does."""
+        if self.record.startswith(b"P"):
+            self.record = compact_record(self.record)
 
     def reload(self):
         self.root = self.load()
@@ -80,9 +85,9 @@ class Run:
             stored.reload()
             self.changer.see(stored.root)
             self.model = Description(stored.root)
-        elif kind < 0.06:
-            stored.record = stored.shadow.rewrite()
-        elif kind < 0.1:
+        elif kind < 0.2:
+            stored.compact()
+        elif kind < 0.24:
             stored.save()  # as after a read
         elif not self._method(depth=0) or not self._save():
             self._undo(None, self.model)
@@ -250,11 +255,29 @@ def test_more_splices_than_a_record_may_have_rewrite_it():
     assert stored.load().numbers == stored.root.numbers
 
 
-def test_rewritten_record_lacks_the_replaced_values():
-    stored = Stored(large(secret="hunter2"))
-    del stored.root.secret
+@pytest.mark.parametrize(
+    "wrap",
+    [str, lambda it: it * 100, lambda it: {"a": [Row(it)]}, lambda it: Model(a=it), np.array],
+)
+def test_compacted_record_lacks_the_replaced_values(wrap):
+    stored = Stored(large(first=wrap("hunter1"), items=[1]))
+    stored.root.items.append(wrap("hunter2"))
     stored.save()
-    assert b"hunter2" not in stored.shadow.rewrite()
+    secrets = [it.encode(code) for it in ("hunter1", "hunter2") for code in ("utf-8", "utf-32-le")]
+    assert sum(it in stored.record for it in secrets) == 2
+    stored.root.first = None
+    stored.root.items.pop()
+    assert stored.save() < 100
+    stored.compact()
+    assert not any(it in stored.record for it in secrets)
+
+
+def test_compaction_keeps_a_class_that_was_also_stored_as_a_value():
+    stored = Stored(large(rows=[Row(1)], kind=Row))
+    del stored.root.kind
+    stored.save()
+    stored.compact()
+    assert stored.load().rows[0].a == 1
 
 
 def test_shadow_lets_go_of_a_removed_value():

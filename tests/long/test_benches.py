@@ -20,7 +20,10 @@ TPCC = f"{BRIEF} --shrink 100 --clients 4"
 LOADS = {
     "archive": (f"{BRIEF} --objects 200 --interval 0.2", "increment"),
     "calls": ("--seconds 0.3 --without-disk --json", "calls_per_second"),
-    "changes": (f"HEAD --base-concoord {PROGRAM} {BRIEF} --shapes numbers", "| read and write |"),
+    "changes": (
+        f"HEAD --base-concoord {PROGRAM} {BRIEF} --shapes numbers --rows 5000",
+        "| read and write |",
+    ),
     "compare": (f"{BRIEF} --clients 1 4 --round-trips 1 --objects 10 20 --output .", "| 20 |"),
     "containment": ("--scenes crash 2x --seconds 20", "| 2x |"),
     "costs": (f"HEAD --base-concoord {PROGRAM} --rounds 1 --seconds 1 --shrink 100", "| pages |"),

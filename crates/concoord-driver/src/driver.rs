@@ -147,8 +147,11 @@ impl Driver {
         if !with_unerased.is_empty() {
             self.runner.host().warn_of_late_erasure(py, with_unerased)?;
         }
+        let is_in_group = self.runner.savepoints().is_in_group();
         let mut cascades = Cascades::new(py, &self.runner);
-        cascades.begin_new()?;
+        if !is_in_group {
+            cascades.begin_new()?;
+        }
         if matches!(work, HostedStep::Fire(_) | HostedStep::Wake) {
             cascades.resume()?;
         }
@@ -156,7 +159,7 @@ impl Driver {
             step.add_timers_left();
         }
         step.end(reply)?;
-        if Switch::is_on() {
+        if Switch::is_on() && !is_in_group {
             changes::end_step(py, self.objects())?;
         }
         Ok(())
@@ -243,6 +246,10 @@ impl Driver {
 
     pub(crate) fn objects(&self) -> &Objects {
         self.runner.objects()
+    }
+
+    pub(crate) fn runner(&self) -> &Runner {
+        &self.runner
     }
 
     /// Returns the handle through which functions such as `concoord.get` reach this driver.

@@ -53,6 +53,7 @@
 
 mod background;
 mod base;
+mod batch;
 mod calls;
 mod collections;
 mod driver;
@@ -87,6 +88,7 @@ pub fn add_to(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<shadow::opaque::Linker>()?;
     module.add_class::<upgrade::definitions::Definitions>()?;
     module.add_class::<worker::Worker>()?;
+    module.add_function(wrap_pyfunction!(shadow::exposed::compact_record, module)?)?;
     module.add_function(wrap_pyfunction!(shadow::exposed::whole_pickle, module)?)?;
     module.add_function(wrap_pyfunction!(formats::sort_key::joined, module)?)?;
     module.add_function(wrap_pyfunction!(formats::sort_key::sort_key, module)?)?;

@@ -44,7 +44,7 @@ use self::new_cascades::NewCascades;
 use self::notes::Notes;
 use self::outbox::Outbox;
 use self::removals::PendingRemovals;
-use self::savepoints::Savepoints;
+use self::savepoints::{Owner, Savepoints};
 use self::unit::{Access, Cause, Done, Output, Unit};
 use self::woken::{Woken, WokenCall};
 use crate::base::activity::Activity;
@@ -142,14 +142,27 @@ impl Runner {
             if !object.is_unloadable() {
                 self.take_image(py, object)?;
             }
-            match enter(Mode::Change(Arc::clone(object))) {
+            let is_inner = matches!(unit.cause, Cause::Get { .. });
+            let must_thaw = !is_inner && self.host().begin_freezing(py)?;
+            let result = enter(Mode::Change(Arc::clone(object)));
+            if must_thaw {
+                self.host().thaw(py)?;
+            }
+            match result {
                 Err(Failure::Raised(error)) => Err(error),
                 other => Ok(other),
             }
         };
-        let has_failed = |it: &Result<T, Failure>| !it.as_ref().is_ok_and(|it| !it.is_failure());
         let is_clients_call = matches!(unit.cause, Cause::Client { .. });
-        let (result, ending) = all_or_nothing::run(py, self, is_clients_call, code, has_failed);
+        if is_clients_call && self.savepoints.is_in_group() {
+            // If the call fails, the whole group is undone, and its calls run again singly.
+            let result = code();
+            drop(self.savepoints.take_kept());
+            return (result.unwrap_or_else(|error| Err(error.into())), None);
+        }
+        let has_failed = |it: &Result<T, Failure>| !it.as_ref().is_ok_and(|it| !it.is_failure());
+        let (result, ending) =
+            all_or_nothing::run(py, self, Owner::Call, is_clients_call, code, has_failed);
         if is_clients_call && ending == Ending::Kept && self.savepoints.count() == 0 {
             // The step would drop the events of a call that has raised.
             self.outbox.end(true);

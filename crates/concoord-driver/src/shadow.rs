@@ -40,7 +40,6 @@ use self::loading::{Proof, Trials};
 use self::reading::Reader;
 use self::scan::Found;
 pub(crate) use self::shapes::Shapes;
-use self::shapes::Writing;
 use self::writer::Stored;
 use crate::pickling::parts::Layout;
 use crate::pickling::plain::Plain;
@@ -195,18 +194,11 @@ impl Shadow {
             if !state.shape.is_data_only {
                 return Ok(None);
             }
-            if state.shape.writing != Writing::Text && seen.insert(Arc::as_ptr(&state.shape)) {
+            if seen.insert(Arc::as_ptr(&state.shape)) {
                 found.push(layouts.of(host, value.bind(tools.py))?);
             }
         }
         Ok(Some(found))
-    }
-
-    /// Returns a new record for the saved state, without the values that patches have replaced.
-    /// The object must not have changed since the last save.
-    pub(crate) fn rewrite(&mut self, tools: Tools<'_, '_>) -> PyResult<Vec<u8>> {
-        self.stored = None;
-        self.write_whole(tools)
     }
 
     fn scan<'py>(&mut self, tools: Tools<'_, 'py>, roots: &[Any<'py>]) -> PyResult<Found> {
@@ -233,7 +225,7 @@ impl Shadow {
             }
             return Ok(Saved::Patch(patch));
         }
-        let record = self.rewrite(tools)?;
+        let record = self.write_whole(tools)?;
         if *proof == Proof::NeedsWholeRecord {
             try_loading(&record)?;
         }
@@ -241,6 +233,7 @@ impl Shadow {
     }
 
     fn write_whole(&mut self, tools: Tools<'_, '_>) -> PyResult<Vec<u8>> {
+        self.stored = None;
         if self.graph.exceeds(tools.py, SMALL_BYTES) {
             let (stored, record) = Stored::write(tools, &mut self.graph)?;
             self.stored = Some(stored);

@@ -5,6 +5,7 @@
 //! have equal values, and which attributes differ. A large object may have a [`patched`] record
 //! instead of a pickle, and [`splices`] finds what its next patch must contain.
 
+pub mod opcodes;
 mod outline;
 pub mod patched;
 mod reader;

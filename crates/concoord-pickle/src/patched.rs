@@ -5,13 +5,13 @@
 //! record is the byte [`MAGIC`] and a series of entries, each of which defines a node or replaces
 //! a part of one. A [`Patch`] is a few such entries, and is applied by appending it.
 //!
-//! Only [`whole`] reads this format. It returns an ordinary pickle, so the code that loads, exports
-//! or migrates a record needs to know nothing about patches.
+//! [`whole`] turns such a record into an ordinary pickle, so the code that loads, exports or migrates
+//! a record needs to know nothing about patches. [`compact`] removes what the patches have replaced.
 
+mod compaction;
 mod fragment;
 mod inline;
 mod nodes;
-mod opcodes;
 #[cfg(test)]
 mod tests;
 
@@ -43,8 +43,21 @@ pub fn is_patched(record: &[u8]) -> bool {
 pub fn whole(record: &[u8]) -> io::Result<Cow<'_, [u8]>> {
     let Some((&MAGIC, entries)) = record.split_first() else { return Ok(record.into()) };
     let pickle = Nodes::read(entries).and_then(|nodes| inline::pickle(&nodes));
-    let invalid = || io::Error::new(io::ErrorKind::InvalidData, "a patched record is invalid");
     pickle.map(Cow::Owned).ok_or_else(invalid)
+}
+
+/// Returns a patched record without the values that its patches have replaced or released. The
+/// nodes keep their numbers, so later patches apply to both forms alike.
+///
+/// # Errors
+/// If this is no valid patched record.
+pub fn compact(record: &[u8]) -> io::Result<Vec<u8>> {
+    let nodes = record.strip_prefix(&[MAGIC]).and_then(Nodes::read);
+    nodes.and_then(|nodes| compaction::record(&nodes)).ok_or_else(invalid)
+}
+
+fn invalid() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "a patched record is invalid")
 }
 
 /// The entries of a record, which postcard encodes.
@@ -76,6 +89,8 @@ enum Entry<'a> {
         #[serde(serialize_with = "as_bytes")]
         inserted: &'a [u8],
     },
+    /// Says that no later entry names this node.
+    Released { number: u32 },
 }
 
 /// Serde would write a slice byte by byte.
@@ -113,6 +128,12 @@ impl Patch {
     pub fn splice(&mut self, number: u32, at: usize, removed: usize, inserted: &[u8]) {
         self.splices += 1;
         self.add(&Entry::Splice { number, at, removed, inserted });
+    }
+
+    /// Promises that no later patch names a node. [`compact`] then removes the node, as soon as no
+    /// other node contains it.
+    pub fn release(&mut self, number: u32) {
+        self.add(&Entry::Released { number });
     }
 
     /// Returns how many splices the patch has.

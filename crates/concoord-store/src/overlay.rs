@@ -161,6 +161,12 @@ impl<S: Source> Overlay<S> {
         }
     }
 
+    /// Drops the changes that were made since the last call of [`Self::hand_over`].
+    pub fn discard(&mut self) {
+        self.current = NamedChanges::default();
+        self.known.clear();
+    }
+
     /// Returns the underlying store. Reads from it don't see the changes in this overlay.
     pub const fn source(&mut self) -> &mut S {
         &mut self.source

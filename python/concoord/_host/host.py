@@ -123,6 +123,8 @@ class Host:
     begin_freezing = staticmethod(frozen.begin_atomic)
     thaw = staticmethod(frozen.end_atomic)
     attributes_of = staticmethod(layouts.attributes_of)
+    attribute_values = staticmethod(layouts.attribute_values)
+    set_attribute_values = staticmethod(layouts.set_attribute_values)
     refill = staticmethod(layouts.refill)
     dump_opaque = staticmethod(undo.dump_opaque)
     load_opaque = staticmethod(undo.load_opaque)

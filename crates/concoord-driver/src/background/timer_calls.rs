@@ -17,7 +17,7 @@ use crate::base::classes::Key;
 use crate::base::frames::{Frame, Mode};
 use crate::base::object::{Object, TimerArguments};
 use crate::calls::{method_ends, methods};
-use crate::objects::changes::Switch;
+use crate::objects::changes::{self, Switch};
 use crate::objects::set_aside::FailedLoad;
 use crate::pickling::parts::is_scalar;
 use crate::python::codec::Failure;
@@ -81,7 +81,13 @@ pub(crate) fn load_for_removal(py: Python<'_>, runner: &Runner, key: &Key) {
 fn load_as_unit(py: Python<'_>, runner: &Runner, key: &Key) -> Option<Arc<Object>> {
     let access = Access::Only(Mode::Isolated);
     let unit = Unit { method: LOAD, ..Unit::new(py, Kind::Loading, key, access) };
-    let found = runner.run(py, unit, |_, _| PyResult::Ok(Done(runner.objects().find(py, key))));
+    let found = runner.run(py, unit, |_, _| {
+        // Only a change finds out whether the loaded object can be saved again.
+        if Switch::is_on() {
+            changes::begin(py, runner.objects(), key)?;
+        }
+        PyResult::Ok(Done(runner.objects().find(py, key)))
+    });
     found.ok().map(|Done(object)| object)
 }
 

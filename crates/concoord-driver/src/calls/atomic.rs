@@ -37,6 +37,11 @@ pub(super) fn run<'py>(
     if Switch::is_on() {
         return run_in_call(runner, object, atomicity, keep_on, function);
     }
+    if !keep_on.is_empty() {
+        return runtime_error(
+            "replicas don't support keep_on yet: return a value instead of raising",
+        );
+    }
     unused_items::put_away(py, runner, &object.key)?;
     let result = undo::on_signal(py, runner, Signal::Failure, object, || {
         let result = function().and_then(|value| match object.instance(py) {
@@ -77,7 +82,8 @@ fn run_in_call<'py>(
     function: impl FnOnce() -> PyResult<Any<'py>>,
 ) -> PyResult<Any<'py>> {
     let py = keep_on.py();
-    let is_kept = |error: &PyErr| error.is_instance(py, keep_on);
+    let is_kept =
+        |error: &PyErr| Signal::of(py, error) == Signal::Failure && error.is_instance(py, keep_on);
     let result = if atomicity == Atomicity::Whole {
         function()
     } else {

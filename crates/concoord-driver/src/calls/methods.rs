@@ -14,7 +14,8 @@ use super::method_ends;
 use crate::base::classes::{Key, Method, REMOVING_HOOK};
 use crate::base::frames::{Frame, Mode};
 use crate::base::object::Object;
-use crate::objects::changes::{self, Switch};
+use crate::objects::changes::Switch;
+use crate::objects::reads;
 use crate::objects::references;
 use crate::pickling::parts::is_scalar;
 use crate::python::errors::{NoSuchObjectError, RefusedError, Signal, exception, runtime_error};
@@ -40,7 +41,7 @@ pub(super) fn call<'py>(
     let bound = method.bind.bind(py).call1((instance, &frame.key.class.cls))?;
     let call = || deliverable(runner, frame, instance, arguments.pass_to(&bound)?);
     if Switch::is_on() && matches!(frame.mode, Mode::Read) {
-        return changes::read(py, runner.objects(), &frame.key, &method.name, call);
+        return reads::run(py, runner.objects(), &frame.key, &method.name, call);
     }
     call()
 }

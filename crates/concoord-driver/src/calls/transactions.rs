@@ -49,7 +49,7 @@ pub(crate) fn run(
         return undoable();
     }
     let has_failed = |outcome: &Outcome| !matches!(outcome, Outcome::Returned(_));
-    let (result, _) = all_or_nothing::run(py, runner, true, undoable, has_failed);
+    let (result, _) = all_or_nothing::run(py, runner, Owner::Call, true, undoable, has_failed);
     Ok(result.unwrap_or_else(|error| codec.failure(py, error.into())))
 }
 

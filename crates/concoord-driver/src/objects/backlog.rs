@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 
 use super::changed::CHANGED_MAX;
 use super::instance_cache::RESIDENT_BYTES;
@@ -75,6 +75,7 @@ struct Counts {
     /// How much of the cache's limit the changed objects would take. Resident objects (above 1
     /// MiB), which the cache never evicts, are not included.
     changed_size: usize,
+    resident: HashSet<Key>,
     resident_bytes: usize,
     reloaded: usize,
     saved: usize,
@@ -121,7 +122,9 @@ impl Backlog {
     pub(super) fn add_resident(&self, key: &Key, size: RecordSize) {
         self.0.with(|State { counts, rests_until, .. }| {
             counts.changed += 1;
-            counts.resident_bytes += size.bytes;
+            if counts.resident.insert(key.clone()) {
+                counts.resident_bytes += size.bytes;
+            }
             let is_rested = rests_until.get(key).is_none_or(|end| Instant::now() >= *end);
             if !size.is_large && is_rested {
                 counts.reloaded += 1;
@@ -134,6 +137,15 @@ impl Backlog {
         self.0.with(|State { counts, .. }| {
             counts.changed = counts.changed.saturating_sub(1);
             counts.changed_size = counts.changed_size.saturating_sub(size_in_cache);
+        });
+    }
+
+    /// Notes that all changed objects were saved, so that no checkpoint must load one again.
+    pub(super) fn remove_all(&self) {
+        self.0.with(|State { counts, .. }| {
+            counts.changed = 0;
+            counts.changed_size = 0;
+            counts.reloaded = 0;
         });
     }
 

@@ -57,6 +57,8 @@ struct State {
     saved_entry: u64,
     /// The index of the running entry in the log.
     index: u64,
+    /// See [`reads::take_costly`](super::reads::take_costly).
+    has_costly_read: bool,
 }
 
 /// One changed object whose growth is measured, to estimate the growth of `stands_for` changed
@@ -116,6 +118,14 @@ impl Changed {
             }
             true
         })
+    }
+
+    pub(super) fn note_costly_read(&self) {
+        self.0.with(|state| state.has_costly_read = true);
+    }
+
+    pub(super) fn take_costly_read(&self) -> bool {
+        self.0.with(|state| std::mem::take(&mut state.has_costly_read))
     }
 
     pub(super) fn recent_count(&self) -> usize {

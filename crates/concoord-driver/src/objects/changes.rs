@@ -9,16 +9,15 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use pyo3::exceptions::{PyException, PyTypeError};
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
 
 use super::table::Objects;
 use super::{keys, mappings, saver};
 use crate::base::classes::Key;
 use crate::base::object::{Object, RecordSize, Tracked};
 use crate::pickling::pickles::PickleSpool;
-use crate::python::errors::{describe, exit_if_out_of_memory, runtime_error};
+use crate::python::errors::{describe, exit_if_out_of_memory};
 use crate::python::host::Any;
-use crate::shadow::{SMALL_BYTES, Saved, Savepoint, Shadow, Tools};
+use crate::shadow::{Saved, Savepoint, Shadow, Tools};
 
 /// How the driver saves objects. The variable `CONCOORD_TEST_CHANGES` chooses that.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,8 +61,21 @@ pub(crate) fn begin(py: Python<'_>, objects: &Objects, key: &Key) -> PyResult<()
     if object.with_tracking(|it| std::mem::take(&mut it.may_be_changed_by_reads)) {
         return_to_record(py, objects, &object)?;
     }
-    ensure_shadow(py, objects, &object)?;
-    object.with_tracking(|it| it.is_untouched = true);
+    match ensure_shadow(py, objects, &object) {
+        Ok(()) => {
+            object.with_tracking(|it| it.is_untouched = true);
+            // An earlier step of this entry may have left the object with the version of its record.
+            object.set_version(objects.index());
+        }
+        // No change of the object could be saved. Like an unloadable one, it can still be removed.
+        Err(error) if error.is_instance_of::<PyException>(py) => {
+            let reason =
+                format!("it loads with a value that can't be stored: {}", describe(py, &error));
+            objects.changed().remove(key);
+            objects.changed().add(&Object::unloadable(py, key, &reason));
+        }
+        Err(error) => return Err(error),
+    }
     Ok(())
 }
 
@@ -101,102 +113,6 @@ pub(crate) fn undo(
     object.ask(py, |waits| waits.restore(py, state))
 }
 
-/// Runs a read-only method, and makes sure that nothing which it changes is stored. Fails if it has
-/// assigned an attribute, or has changed an ordinary value of a small object.
-pub(crate) fn read<T>(
-    py: Python<'_>,
-    objects: &Objects,
-    key: &Key,
-    method: &str,
-    code: impl FnOnce() -> PyResult<T>,
-) -> PyResult<T> {
-    let Some(object) = objects.in_memory(key).filter(|object| object.exists()) else {
-        return code();
-    };
-    let is_changed = objects.changed().get(key).is_some();
-    let (result, has_changed) = if can_undo(py, objects, &object)? {
-        read_with_shadow(py, objects, &object, is_changed, code)?
-    } else {
-        read_own_format(py, objects, &object, is_changed, code)?
-    };
-    if has_changed && result.is_ok() {
-        let class = &key.class.name;
-        return runtime_error(format!(
-            "{class}.{method} is read-only, but has changed its object, which was undone: remove \
-             the change or @concoord.readonly"
-        ));
-    }
-    result
-}
-
-/// Returns the result of a read, and whether the read must fail for a change. `is_changed` says
-/// whether the running step has changed the object.
-fn read_with_shadow<T>(
-    py: Python<'_>,
-    objects: &Objects,
-    object: &Object,
-    is_changed: bool,
-    code: impl FnOnce() -> PyResult<T>,
-) -> PyResult<(PyResult<T>, bool)> {
-    let before = if is_changed {
-        savepoint(py, objects, object, None)?
-    } else {
-        ensure_shadow(py, objects, object)?;
-        Savepoint::SAVED
-    };
-    let result = code();
-    let is_small = object.size().bytes <= SMALL_BYTES;
-    let has_changed = with_shadow(py, objects, object, |shadow, tools| {
-        Ok(if is_small { shadow.has_changed(tools) } else { shadow.has_assignment(tools) })
-    })?;
-    let is_sure = is_small && !object.with_tracking(|it| it.has_opaque);
-    if has_changed || (is_changed && !is_sure) {
-        undo(py, objects, object, before)?;
-    } else if !is_sure {
-        object.with_tracking(|it| it.may_be_changed_by_reads = true);
-    }
-    Ok((result, has_changed))
-}
-
-/// As [`read_with_shadow`], for an instance whose class decides what its state is.
-fn read_own_format<T>(
-    py: Python<'_>,
-    objects: &Objects,
-    object: &Object,
-    is_changed: bool,
-    code: impl FnOnce() -> PyResult<T>,
-) -> PyResult<(PyResult<T>, bool)> {
-    let Key { class, name } = &object.key;
-    let instance = object.instance(py).expect("the object exists");
-    let attributes = || -> PyResult<Vec<Any<'_>>> {
-        let Some(dict) = objects.host().attributes_of(py, &instance)? else {
-            return Ok(Vec::new());
-        };
-        Ok(dict.bind(py).cast::<PyDict>()?.iter().flat_map(<[_; 2]>::from).collect())
-    };
-    let pickle = || {
-        let dump = || class.format.pickle_for_undo(py, Some(instance.as_unbound()), None, None);
-        objects.frames().isolate(&object.key, dump)
-    };
-    let pickled = if is_changed { Some(pickle()?) } else { None };
-    let before = attributes()?;
-    let result = code();
-    let has_assigned =
-        !attributes()?.iter().map(Bound::as_ptr).eq(before.iter().map(Bound::as_ptr));
-    match pickled {
-        Some(old)
-            if !has_assigned
-                && pickle().is_ok_and(|new| new.bind(py).eq(&old).unwrap_or(false)) => {}
-        Some(old) => {
-            let undo = || class.format.undo(py, name, Some(instance.as_unbound()), &old);
-            objects.frames().isolate(&object.key, undo)?;
-        }
-        None if has_assigned => return_to_record(py, objects, object)?,
-        None => object.with_tracking(|it| it.may_be_changed_by_reads = true),
-    }
-    Ok((result, has_assigned))
-}
-
 /// Writes the records of all these objects, or fails and writes none.
 pub(crate) fn save(py: Python<'_>, objects: &Objects, all: &[Arc<Object>]) -> PyResult<()> {
     let mut prepared = Vec::with_capacity(all.len());
@@ -230,12 +146,12 @@ pub(crate) fn end_step(py: Python<'_>, objects: &Objects) -> PyResult<()> {
             return_to_record(py, objects, &object)?;
         }
         objects.wait_indexes().update(py, &object)?;
-        objects.backlog().remove(objects.cache().size_of(&object));
         objects.cache().drop_changed(&object.key, 0);
         if object.exists() && !object.is_unloadable() {
             objects.keep(py, &object);
         }
     }
+    objects.backlog().remove_all();
     Ok(())
 }
 
@@ -296,9 +212,10 @@ fn write(py: Python<'_>, objects: &Objects, object: &Object, saved: Saved) -> Py
             bytes
         }
         Saved::Patch(patch) => {
-            objects.backlog().add_record(0, patch.len());
-            records.append(class, key, version, &patch);
-            old_bytes + patch.len()
+            let bytes = patch.len();
+            objects.backlog().add_record(0, bytes);
+            records.append(class, key, version, patch.into());
+            old_bytes + bytes
         }
     };
     if object.is_unloadable() {
@@ -330,7 +247,7 @@ fn roots<'py>(py: Python<'py>, object: &Object) -> PyResult<Vec<Any<'py>>> {
 }
 
 /// Gives an object that equals its record a shadow, unless it has one.
-fn ensure_shadow(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<()> {
+pub(super) fn ensure_shadow(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<()> {
     if object.with_tracking(|it| it.shadow.is_some()) {
         return Ok(());
     }
@@ -346,7 +263,7 @@ fn ensure_shadow(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult
 }
 
 /// Gives an object the state of its record. No method of the object may be running.
-fn return_to_record(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<()> {
+pub(super) fn return_to_record(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<()> {
     if can_undo(py, objects, object)? {
         return undo(py, objects, object, Savepoint::SAVED);
     }
@@ -359,7 +276,7 @@ fn return_to_record(py: Python<'_>, objects: &Objects, object: &Object) -> PyRes
 
 /// Lends the shadow of an object to `code`, which may run hooks of the user's classes. An object
 /// without a shadow gets an empty shadow, as if the object had no record.
-fn with_shadow<'py, T>(
+pub(super) fn with_shadow<'py, T>(
     py: Python<'py>,
     objects: &Objects,
     object: &Object,

@@ -2,6 +2,7 @@
 //! methods, and unfinished background work. Each class has one record for its header.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use concoord_protocol::facet::name_in_python;
@@ -151,7 +152,7 @@ impl Headers {
         &self,
         py: Python<'_>,
         host: &Host,
-        class: &Class,
+        class: &Arc<Class>,
         records: &Records,
     ) -> PyResult<()> {
         let changed =
@@ -314,6 +315,15 @@ impl Headers {
     /// data for ever.
     pub(super) fn note_unerased_removal(&self, class: &Class) {
         self.of(class, |header| header.has_unerased_removals = true);
+    }
+
+    /// Whether some object may have timers, hooks or cleanup that must precede its next call. Also
+    /// true while any method is blocked or any object is set aside, since their work is not listed.
+    pub(crate) fn may_have_late_work(&self) -> bool {
+        let may_be_late = |Tracked { current, .. }: &Tracked| {
+            current.has_overdue || !current.blocks.is_empty() || !current.sweep.is_done()
+        };
+        self.all.with(|all| all.iter().any(may_be_late))
     }
 
     pub(crate) fn has_overdue(&self) -> bool {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use concoord_os::PolledSocket;
+use concoord_pickle::patched;
 use concoord_protocol::message::CacheLimit;
 use concoord_store::remote::Remote;
 use concoord_store::{KeyRange, NamedChanges, Overlay, Replaced, Skipped, Source, Versioned};
@@ -16,6 +17,7 @@ use postcard::ser_flavors::Flavor;
 use super::condition_cache::{Condition, ConditionCache, Matches};
 use super::keys;
 use super::record_cache::{RecordCache, bytes_of};
+use super::record_changes::{ChangeLog, Position, RecordChange, RecordWrite};
 use crate::base::classes::Class;
 use crate::pickling::pickles;
 use crate::python::cells::Exclusive;
@@ -73,6 +75,7 @@ struct State {
     /// The patches that the overlay does not have yet, with the versions that they lead to. Adding
     /// each one at once would copy its whole record.
     patches: HashMap<(String, Bytes), (u64, Vec<u8>)>,
+    change_log: ChangeLog,
     /// How many savepoints are open.
     savepoints: usize,
     /// The changes of records since the outermost open savepoint began, with what each has
@@ -90,6 +93,7 @@ struct Change {
     class: Arc<Class>,
     key: Bytes,
     replaced: Replaced,
+    logged: Option<Position>,
 }
 
 impl Default for Records {
@@ -111,11 +115,7 @@ impl Records {
     pub(crate) fn reset(&self) {
         self.0.with(|state| {
             state.overlay.reset();
-            state.cache = RecordCache::new(state.limit);
-            state.conditions.clear();
-            state.fetched.clear();
-            state.read_alone.clear();
-            state.patches.clear();
+            state.forget_cached();
         });
     }
 
@@ -255,18 +255,45 @@ impl Records {
     }
 
     /// Writes a record, or deletes it if `value` is `None`. Savepoints don't undo this change.
-    pub(super) fn set(&self, class: &Class, key: Bytes, version: u64, value: Option<Bytes>) {
-        self.0.with(|state| state.set(class, key, version, value));
+    pub(super) fn set(&self, class: &Arc<Class>, key: Bytes, version: u64, value: Option<Bytes>) {
+        let record = value.map(|value| Versioned { version, value });
+        self.0.with(|state| state.set(class, key, record));
     }
 
     /// Appends a patch to a record. Savepoints don't undo this change.
-    pub(super) fn append(&self, class: &Class, key: Bytes, version: u64, patch: &[u8]) {
+    pub(super) fn append(&self, class: &Arc<Class>, key: Bytes, version: u64, patch: Bytes) {
+        self.0.with(|state| state.append(class, key, Versioned { version, value: patch }));
+    }
+
+    /// Runs a batch of steps, and returns the changes of records that it has made.
+    pub(crate) fn collect_changes<T>(&self, batch: impl FnOnce() -> T) -> (T, Vec<RecordChange>) {
+        self.0.with(|state| state.change_log.begin());
+        let result = batch();
+        (result, self.0.with(|state| state.change_log.end()))
+    }
+
+    /// Runs code, and then takes back all that it has done to the records.
+    pub(crate) fn without_effect<T>(&self, code: impl FnOnce() -> T) -> T {
+        self.apply_patches();
+        self.hand_over(u64::MAX);
+        let result = code();
         self.0.with(|state| {
-            state.cache.set(class.number, &key, None);
-            state.fetched.remove(&RecordId { class: class.number, key: key.clone() });
-            let pending = state.patches.entry((class.name.clone(), key)).or_default();
-            pending.0 = version;
-            pending.1.extend_from_slice(patch);
+            state.overlay.discard();
+            state.overlay.take_back();
+            state.forget_cached();
+        });
+        result
+    }
+
+    /// Makes the changes of a batch, as if that batch had run here.
+    pub(crate) fn apply(&self, changes: Vec<RecordChange>) {
+        self.0.with(|state| {
+            for RecordChange { class, key, write } in changes {
+                match write {
+                    RecordWrite::Set(record) => drop(state.set(&class, key, record)),
+                    RecordWrite::Append(patch) => state.append(&class, key, patch),
+                }
+            }
         });
     }
 
@@ -284,9 +311,10 @@ impl Records {
         value: Option<Bytes>,
     ) {
         self.0.with(|state| {
-            let replaced = state.set(class, key.clone(), version, value);
+            let record = value.map(|value| Versioned { version, value });
+            let (replaced, logged) = state.set(class, key.clone(), record);
             if state.savepoints > 0 {
-                state.undo_log.push(Change { class: Arc::clone(class), key, replaced });
+                state.undo_log.push(Change { class: Arc::clone(class), key, replaced, logged });
             }
         });
     }
@@ -302,7 +330,10 @@ impl Records {
 
     pub(crate) fn undo_to(&self, position: usize) {
         self.0.with(|state| {
-            for Change { class, key, replaced } in state.undo_log.drain(position..).rev() {
+            for Change { class, key, replaced, logged } in state.undo_log.drain(position..).rev() {
+                if let Some(logged) = logged {
+                    state.change_log.withdraw(logged);
+                }
                 state.cache.set(class.number, &key, None);
                 state.conditions.invalidate(&class.name, &key);
                 state.overlay.undo(&class.name, key, replaced);
@@ -373,31 +404,65 @@ impl State {
             fetched: HashMap::default(),
             read_alone: Vec::new(),
             patches: HashMap::default(),
+            change_log: ChangeLog::default(),
             savepoints: 0,
             undo_log: Vec::new(),
         }
     }
 
     fn read(&mut self, class: &Class, keys: &[Bytes]) -> Vec<Option<Versioned>> {
-        let is_patched =
-            |key: &Bytes| self.patches.contains_key(&(class.name.clone(), key.clone()));
-        if !self.patches.is_empty() && keys.iter().any(is_patched) {
-            self.apply_patches();
+        if !self.patches.is_empty() {
+            for key in keys {
+                if let Some(patches) = self.patches.remove(&(class.name.clone(), key.clone())) {
+                    self.apply_patch(&class.name, key.clone(), patches);
+                }
+            }
         }
         or_exit(self.overlay.get(&class.name, keys))
     }
 
     fn apply_patches(&mut self) {
-        for ((table, key), (version, patches)) in self.patches.drain() {
-            let old = or_exit(self.overlay.get(&table, std::slice::from_ref(&key))).pop().flatten();
-            let value =
-                [&*old.expect("a patch follows its record").value, &patches].concat().into();
-            self.overlay.set(&table, key, Some(Versioned { version, value }));
+        for ((table, key), patches) in std::mem::take(&mut self.patches) {
+            self.apply_patch(&table, key, patches);
         }
     }
 
-    fn set(&mut self, class: &Class, key: Bytes, version: u64, value: Option<Bytes>) -> Replaced {
-        let record = value.map(|value| Versioned { version, value });
+    fn apply_patch(&mut self, table: &str, key: Bytes, (version, patch): (u64, Vec<u8>)) {
+        let old = or_exit(self.overlay.get(table, std::slice::from_ref(&key))).pop().flatten();
+        let record = [&*old.expect("a patch follows its record").value, &patch].concat();
+        // A replaced value then leaves the store as soon as it would from an ordinary pickle.
+        let value = patched::compact(&record).expect("a shadow has written it").into();
+        self.overlay.set(table, key, Some(Versioned { version, value }));
+    }
+
+    fn forget_cached(&mut self) {
+        self.cache = RecordCache::new(self.limit);
+        self.conditions.clear();
+        self.fetched.clear();
+        self.read_alone.clear();
+        self.patches.clear();
+    }
+
+    fn append(&mut self, class: &Arc<Class>, key: Bytes, patch: Versioned) {
+        self.cache.set(class.number, &key, None);
+        self.fetched.remove(&RecordId { class: class.number, key: key.clone() });
+        let pending = self.patches.entry((class.name.clone(), key.clone())).or_default();
+        pending.0 = patch.version;
+        pending.1.extend_from_slice(&patch.value);
+        let write = RecordWrite::Append(patch);
+        self.change_log.add(|| RecordChange { class: Arc::clone(class), key, write });
+    }
+
+    fn set(
+        &mut self,
+        class: &Arc<Class>,
+        key: Bytes,
+        record: Option<Versioned>,
+    ) -> (Replaced, Option<Position>) {
+        let logged = self.change_log.add(|| {
+            let write = RecordWrite::Set(record.clone());
+            RecordChange { class: Arc::clone(class), key: key.clone(), write }
+        });
         if !self.patches.is_empty() {
             self.patches.remove(&(class.name.clone(), key.clone()));
         }
@@ -406,7 +471,7 @@ impl State {
         }
         self.cache.set(class.number, &key, record.as_ref());
         self.conditions.invalidate(&class.name, &key);
-        self.overlay.set(&class.name, key, record)
+        (self.overlay.set(&class.name, key, record), logged)
     }
 }
 

@@ -65,6 +65,10 @@ pub(super) struct Missed {
 }
 
 impl SetAside {
+    pub(super) fn is_empty(&self) -> bool {
+        self.objects.is_empty() && self.cancelled.is_empty()
+    }
+
     pub(crate) fn add(&mut self, name: &str, FailedLoad { number, time_ms }: FailedLoad) {
         self.objects.insert(name.into(), Unloaded { number, time_ms, ended: Vec::new() });
     }

@@ -41,6 +41,10 @@ impl Sweep {
         &self.ending
     }
 
+    pub(super) fn is_done(&self) -> bool {
+        self.ending.is_empty() && self.pending.is_empty() && self.set_aside.is_empty()
+    }
+
     pub(crate) fn add_ending(&mut self, session: u64) {
         self.ending.push(session);
     }

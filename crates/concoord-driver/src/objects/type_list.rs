@@ -70,7 +70,7 @@ impl TypeLists {
 
     /// At a checkpoint, writes the list of the stored types and timers of a class that has objects,
     /// if the list has changed.
-    pub(super) fn save(&self, class: &Class, records: &Records) {
+    pub(super) fn save(&self, class: &Arc<Class>, records: &Records) {
         self.of(class, |list| list.save(class, records));
     }
 
@@ -85,7 +85,7 @@ impl TypeLists {
 
     /// At a checkpoint, empties the list of the stored types and timers of a class that has no
     /// objects, and deletes its record.
-    pub(super) fn clear(&self, class: &Class, records: &Records) {
+    pub(super) fn clear(&self, class: &Arc<Class>, records: &Records) {
         let old = self.of(class, std::mem::take);
         if old.record.is_some() {
             records.set(class, TYPES.into(), 0, None);
@@ -118,7 +118,7 @@ impl TypeList {
         Self { lines, record, ..Self::default() }
     }
 
-    fn save(&mut self, class: &Class, records: &Records) {
+    fn save(&mut self, class: &Arc<Class>, records: &Records) {
         if !self.is_used {
             return;
         }

@@ -185,14 +185,14 @@ impl WaitIndexes {
         Ok(())
     }
 
-    fn replace(&self, class: &Class, old: &mut BTreeSet<Vec<u8>>, new: BTreeSet<Vec<u8>>) {
+    fn replace(&self, class: &Arc<Class>, old: &mut BTreeSet<Vec<u8>>, new: BTreeSet<Vec<u8>>) {
         for key in old.symmetric_difference(&new) {
             self.set(class, key, new.contains(key));
         }
         *old = new;
     }
 
-    fn set(&self, class: &Class, key: &[u8], exists: bool) {
+    fn set(&self, class: &Arc<Class>, key: &[u8], exists: bool) {
         if key.starts_with(DUE) {
             let id = WindowId { class: class.number, clock: Clock::of_key(key) };
             self.windows.with(|windows| {

@@ -11,7 +11,6 @@
 //! any error. The one exception to the shared objects is [`Plain::copy_mutable_parts`].
 
 mod copier;
-mod opcodes;
 mod reader;
 mod writer;
 

@@ -105,6 +105,8 @@ python_class! {
         fn thaw();
         fn shadow_host(name: &str) -> ShadowHost;
         fn attributes_of(instance: &Any<'py>) -> Option<Py<PyAny>>;
+        fn attribute_values(instance: &Any<'py>) -> Vec<Py<PyAny>>;
+        fn set_attribute_values(instance: &Any<'py>, values: &[Py<PyAny>]);
         fn refill(value: &Any<'py>, cls: &Py<PyAny>, parts: Vec<&Py<PyAny>>);
         fn dump_opaque(values: Vec<&Py<PyAny>>, kept: &Any<'py>) -> Py<PyAny>;
         fn load_opaque(pickled: &Py<PyAny>, kept: &Any<'py>, name: &str) -> Vec<Py<PyAny>>;

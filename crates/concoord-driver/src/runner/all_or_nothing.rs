@@ -1,5 +1,5 @@
-//! Makes a unit or a transaction atomic, and saves its changes. This applies only while the
-//! [`Switch`](changes::Switch) is on.
+//! Makes a unit, a transaction or a group of calls atomic, and saves its changes. This applies only
+//! while the [`Switch`](changes::Switch) is on.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -29,6 +29,7 @@ pub(crate) enum Ending {
 pub(crate) fn run<T>(
     py: Python<'_>,
     runner: &Runner,
+    owner: Owner,
     is_last: bool,
     code: impl FnOnce() -> PyResult<T>,
     has_failed: impl FnOnce(&T) -> bool,
@@ -36,11 +37,7 @@ pub(crate) fn run<T>(
     let is_outermost = runner.savepoints.count() == 0;
     let ending = Cell::new(Ending::Undone);
     let with_save = || {
-        let must_thaw = is_outermost && runner.host().begin_freezing(py)?;
         let result = code();
-        if must_thaw {
-            runner.host().thaw(py)?;
-        }
         let is_kept = runner.savepoints.take_kept().is_some();
         let has_succeeded = result.as_ref().is_ok_and(|output| !has_failed(output));
         if has_succeeded || is_kept {
@@ -54,7 +51,7 @@ pub(crate) fn run<T>(
         result
     };
     let is_undone = |_: &PyResult<T>| ending.get() == Ending::Undone;
-    (undo::with_savepoint(py, runner, Owner::Call, with_save, is_undone), ending.get())
+    (undo::with_savepoint(py, runner, owner, with_save, is_undone), ending.get())
 }
 
 /// Returns the objects that the outermost savepoint covers, unless their removal is pending.

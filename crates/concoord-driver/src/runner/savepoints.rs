@@ -25,6 +25,8 @@ pub(crate) enum Owner {
     /// The savepoint of [`all_or_nothing`](super::all_or_nothing). It allows methods to use other
     /// objects, but does not count as an atomic method of its own.
     Call,
+    /// As `Call`, but around several calls of clients, which then need no savepoints of their own.
+    Group,
 }
 
 pub(super) type Images = IndexMap<Key, BeforeImage, RandomState>;
@@ -68,7 +70,9 @@ impl Savepoints {
     }
 
     pub(crate) fn is_in_atomic_method(&self) -> bool {
-        let is_in_call = |state: &State| state.stack.iter().any(|it| it.owner == Owner::Call);
+        let is_in_call = |state: &State| {
+            state.stack.iter().any(|it| matches!(it.owner, Owner::Call | Owner::Group))
+        };
         self.0.with(|state| is_in_call(state) || state.owners().next_back() == Some(Owner::Method))
     }
 
@@ -76,6 +80,11 @@ impl Savepoints {
     /// savepoints for indexes.
     pub(super) fn count(&self) -> usize {
         self.0.with(|state| state.stack.len())
+    }
+
+    /// Whether the only open savepoint is that of a [group](Owner::Group).
+    pub(crate) fn is_in_group(&self) -> bool {
+        self.0.with(|state| matches!(&*state.stack, [Savepoint { owner: Owner::Group, .. }]))
     }
 
     pub(super) fn push(&self, owner: Owner) {

@@ -72,13 +72,14 @@ impl ExposedShadow {
         self.shadow.accept();
         Ok((is_whole, PyBytes::new(py, &bytes)))
     }
-
-    fn rewrite<'py>(&mut self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
-        Ok(PyBytes::new(py, &self.shadow.rewrite(self.shared.tools(py))?))
-    }
 }
 
 #[pyfunction]
 pub(crate) fn whole_pickle<'py>(py: Python<'py>, record: &[u8]) -> PyResult<Bound<'py, PyBytes>> {
     Ok(PyBytes::new(py, &patched::whole(record)?))
+}
+
+#[pyfunction]
+pub(crate) fn compact_record<'py>(py: Python<'py>, record: &[u8]) -> PyResult<Bound<'py, PyBytes>> {
+    Ok(PyBytes::new(py, &patched::compact(record)?))
 }

@@ -31,6 +31,10 @@ pub(super) struct Place(NonZeroU32);
 pub(super) const ROOT: Place = Place(NonZeroU32::MIN);
 
 impl Place {
+    fn at(index: usize) -> Option<Self> {
+        u32::try_from(index + 1).ok().and_then(NonZeroU32::new).map(Self)
+    }
+
     const fn index(self) -> usize {
         self.0.get() as usize - 1
     }
@@ -42,8 +46,6 @@ pub(super) struct Node {
     pub(super) state: State,
     /// The node's number in the patched record; `None` if the record does not define it.
     pub(super) number: Option<u32>,
-    /// The last walk that has reached the node.
-    walk: u32,
     /// The last trial that has found the node fit to be a key; 0 if none has.
     pub(super) key_trial: u32,
     /// Whether any scan has filled `state`.
@@ -53,6 +55,16 @@ pub(super) struct Node {
     /// Whether the node's definition in the record depends on the contents of one of its parts. For
     /// example, a pydantic model pickles a copy of the dict with its private attributes.
     pub(super) embeds_parts: bool,
+}
+
+/// What a walk needs of a node that it only passes. A list may have a million texts, so these few
+/// bytes are apart from the nodes.
+#[derive(Clone, Copy, Default)]
+struct Visit {
+    /// The last walk that has reached the node.
+    walk: u32,
+    /// A text never changes, and has no parts. So no walk visits its node.
+    is_text: bool,
 }
 
 pub(super) struct State {
@@ -67,6 +79,12 @@ pub(super) struct Part {
     pub(super) value: Py<PyAny>,
     /// The node of the value; `None` for a number or a short text.
     pub(super) link: Option<Place>,
+}
+
+impl Visit {
+    fn at(visits: &mut [Self], place: Place) -> &mut Self {
+        visits.get_mut(place.index()).expect("the place is one of this graph")
+    }
 }
 
 impl State {
@@ -93,6 +111,7 @@ pub(super) type Places = HashMap<usize, Place>;
 /// A node that the object no longer contains stays until [`Graph::accept`], since an undo may need it.
 pub(super) struct Graph {
     nodes: Vec<Option<Node>>,
+    visits: Vec<Visit>,
     pub(super) places: Places,
     free: Vec<Place>,
     fresh: Vec<Place>,
@@ -105,6 +124,7 @@ impl Graph {
     pub(super) fn new(tools: Tools<'_, '_>, root: &Any<'_>) -> PyResult<Self> {
         let mut graph = Self {
             nodes: Vec::new(),
+            visits: Vec::new(),
             places: Places::default(),
             free: Vec::new(),
             fresh: Vec::new(),
@@ -132,11 +152,12 @@ impl Graph {
         }
         let shape = tools.shapes.of(tools.host, value)?;
         let place = self.free_place()?;
+        let is_text = shape.writing == Writing::Text;
+        *Visit::at(&mut self.visits, place) = Visit { walk: self.walk.wrapping_sub(1), is_text };
         *self.entry(place) = Some(Node {
             value: value.clone().unbind(),
             state: State { shape, parts: Vec::new(), pickle: None },
             number: None,
-            walk: self.walk.wrapping_sub(1),
             key_trial: 0,
             is_read: false,
             is_fresh: false,
@@ -182,20 +203,50 @@ impl Graph {
     /// Begins a walk that has reached only the root.
     pub(super) fn begin_walk(&mut self) {
         self.walk = self.walk.wrapping_add(1);
-        self.reached = 0;
-        self.reach(ROOT);
+        self.reached = 1;
+        Visit::at(&mut self.visits, ROOT).walk = self.walk;
     }
 
-    /// Notes that the walk has come to a node, and returns whether that is the first time.
-    pub(super) fn reach(&mut self, place: Place) -> bool {
+    /// Reaches the parts of a node, and adds those that the walk has yet to visit to `pending`.
+    /// `on_key` gets each part that is hashed, unless it is a text.
+    pub(super) fn reach_parts(
+        &mut self,
+        place: Place,
+        pending: &mut Vec<Place>,
+        mut on_key: impl FnMut(Place),
+    ) {
+        let node = self.nodes.get(place.index()).and_then(Option::as_ref);
+        let State { shape, parts, .. } = &node.expect("no link leads to a dropped node").state;
         let walk = self.walk;
-        let is_first = std::mem::replace(&mut self[place].walk, walk) != walk;
-        self.reached += usize::from(is_first);
-        is_first
+        let mut reached = 0;
+        for (position, part) in parts.iter().enumerate() {
+            let Some(link) = part.link else { continue };
+            let last = Visit::at(&mut self.visits, link);
+            let is_first = std::mem::replace(&mut last.walk, walk) != walk;
+            reached += usize::from(is_first);
+            if last.is_text {
+                continue;
+            }
+            if is_first {
+                pending.push(link);
+            }
+            if shape.has_key_at(position) {
+                on_key(link);
+            }
+        }
+        self.reached += reached;
     }
 
     pub(super) fn is_reached(&self, place: Place) -> bool {
-        self[place].walk == self.walk
+        self.visits.get(place.index()).is_some_and(|last| last.walk == self.walk)
+    }
+
+    /// Returns the nodes that the last walk has not reached.
+    pub(super) fn unreached(&self) -> Vec<Place> {
+        let old = self.visits.iter().enumerate().filter(|(_, last)| last.walk != self.walk);
+        let with_node = old.filter(|(index, _)| matches!(self.nodes.get(*index), Some(Some(_))));
+        let places = with_node.filter_map(|(index, _)| Place::at(index));
+        places.take(self.places.len() - self.reached).collect()
     }
 
     /// Returns the places of all nodes, whether the last walk has reached them or not.
@@ -222,7 +273,8 @@ impl Graph {
     /// this many bytes.
     pub(super) fn exceeds(&self, py: Python<'_>, bytes_max: usize) -> bool {
         let mut bytes = 0;
-        let mut reached = self.nodes.iter().flatten().filter(|node| node.walk == self.walk);
+        let reached = self.nodes.iter().zip(&self.visits).filter(|(_, it)| it.walk == self.walk);
+        let mut reached = reached.filter_map(|(node, _)| node.as_ref());
         reached.any(|Node { value, state, .. }| {
             bytes += PART_BYTES * state.parts.len();
             bytes += state.pickle.as_ref().map_or(0, |pickle| pickle.as_bytes(py).len());
@@ -238,15 +290,10 @@ impl Graph {
         for place in std::mem::take(&mut self.fresh) {
             self[place].is_fresh = false;
         }
-        if self.reached == self.places.len() {
-            return;
-        }
-        let places = (1..).filter_map(NonZeroU32::new).map(Place);
-        for (place, entry) in places.zip(&mut self.nodes) {
-            if let Some(node) = entry.take_if(|node| node.walk != self.walk) {
-                self.places.remove(&node.value.as_ptr().addr());
-                self.free.push(place);
-            }
+        for place in self.unreached() {
+            let node = self.entry(place).take().expect("it was just listed");
+            self.places.remove(&node.value.as_ptr().addr());
+            self.free.push(place);
         }
     }
 
@@ -254,10 +301,11 @@ impl Graph {
         if let Some(place) = self.free.pop() {
             return Ok(place);
         }
-        let count = u32::try_from(self.nodes.len() + 1).ok().and_then(NonZeroU32::new);
-        let count = count.ok_or_else(|| PyOverflowError::new_err("it has too many values"))?;
+        let place = Place::at(self.nodes.len());
+        let place = place.ok_or_else(|| PyOverflowError::new_err("it has too many values"))?;
         self.nodes.push(None);
-        Ok(Place(count))
+        self.visits.push(Visit::default());
+        Ok(place)
     }
 
     fn entry(&mut self, place: Place) -> &mut Option<Node> {

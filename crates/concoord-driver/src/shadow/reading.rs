@@ -6,6 +6,7 @@
 
 #![expect(unsafe_code, reason = "the safe interface has no borrowed items")]
 
+use std::cell::Cell;
 use std::ops::Range;
 use std::ptr::null_mut;
 
@@ -32,13 +33,29 @@ pub(super) enum Difference<'py> {
     All(Vec<Any<'py>>),
 }
 
+thread_local! {
+    /// The memory of the last reader. Fresh pages for a large dict would take longer than its scan.
+    static SPARE: Cell<Vec<*mut ffi::PyObject>> = const { Cell::new(Vec::new()) };
+}
+
 /// Keeps its buffers from one value to the next.
-#[derive(Default)]
 pub(super) struct Reader<'py> {
     /// The parts of the value that was read last. They are valid until Python runs again.
     addresses: Vec<*mut ffi::PyObject>,
     /// The parts that only a call could give. They stay alive here.
     held: Vec<Any<'py>>,
+}
+
+impl Default for Reader<'_> {
+    fn default() -> Self {
+        Self { addresses: SPARE.take(), held: Vec::new() }
+    }
+}
+
+impl Drop for Reader<'_> {
+    fn drop(&mut self) {
+        SPARE.set(std::mem::take(&mut self.addresses));
+    }
 }
 
 impl<'py> Reader<'py> {
@@ -58,21 +75,31 @@ impl<'py> Reader<'py> {
     }
 
     fn has_changed(&mut self, value: &Any<'py>, shape: &Shape, old: &[Part]) -> PyResult<bool> {
+        Ok(self.first_change(value, shape, old)?.is_some())
+    }
+
+    /// Reads a value, and returns the position of its first part that has changed.
+    fn first_change(
+        &mut self,
+        value: &Any<'py>,
+        shape: &Shape,
+        old: &[Part],
+    ) -> PyResult<Option<usize>> {
         self.read(value, shape)?;
+        let first = equal_count(old.iter(), self.addresses.iter());
         if old.len() != self.addresses.len() {
-            return Ok(true);
+            return Ok(Some(first));
         }
-        let addresses = old.iter().map(|part| part.value.as_ptr());
-        let Some(first) = addresses.clone().zip(&self.addresses).position(|(old, new)| old != *new)
-        else {
-            return Ok(false);
-        };
+        if first == old.len() {
+            return Ok(None);
+        }
         if shape.collection != Some(Collection::Set) || first < shape.descriptors.len() {
-            return Ok(true);
+            return Ok(Some(first));
         }
         // A new order of a set is no change, since a record does not keep the order anyway.
-        let old: HashSet<_> = addresses.skip(first).collect();
-        Ok(self.addresses.iter().skip(first).any(|new| !old.contains(new)))
+        let old: HashSet<_> = old.iter().skip(first).map(|part| part.value.as_ptr()).collect();
+        let has_new = self.addresses.iter().skip(first).any(|new| !old.contains(new));
+        Ok(if has_new { Some(first) } else { None })
     }
 
     pub(super) fn difference(
@@ -81,20 +108,25 @@ impl<'py> Reader<'py> {
         shape: &Shape,
         old: &[Part],
     ) -> PyResult<Difference<'py>> {
-        if !self.has_changed(value, shape, old)? {
+        let Some(first) = self.first_change(value, shape, old)? else {
             return Ok(Difference::None);
-        }
+        };
         let py = value.py();
-        let old = Vec::from_iter(old.iter().map(|part| part.value.as_ptr()));
-        let attributes = shape.descriptors.len();
-        if old.get(..attributes) != self.addresses.get(..attributes) {
+        if first < shape.descriptors.len() {
             return Ok(Difference::All(self.values(py, 0..self.addresses.len())));
         }
-        let with_items = |splice: Splice| {
+        // Copy only the old addresses between the first and the last change.
+        let old = old.split_at(first).1;
+        let new = self.addresses.split_at(first).1;
+        let suffix = equal_count(old.iter().rev(), new.iter().rev());
+        let old = Vec::from_iter(old.iter().take(old.len() - suffix).map(|it| it.value.as_ptr()));
+        let moved = |range: Range<usize>| first + range.start..first + range.end;
+        let with_items = |Splice { old, new }| {
+            let splice = Splice { old: moved(old), new: moved(new) };
             let items = self.values(py, splice.new.clone());
             (splice, items)
         };
-        let found = splices(&old, &self.addresses, RUN_PARTS);
+        let found = splices(&old, new.split_at(new.len() - suffix).0, RUN_PARTS);
         Ok(Difference::Items(found.into_iter().map(with_items).collect()))
     }
 
@@ -160,4 +192,12 @@ impl<'py> Reader<'py> {
         // still has its parts, or `held` does.
         addresses.iter().map(|address| unsafe { Bound::from_borrowed_ptr(py, *address) }).collect()
     }
+}
+
+/// Counts the parts that have these addresses, up to the first one that does not.
+fn equal_count<'a>(
+    parts: impl Iterator<Item = &'a Part>,
+    addresses: impl Iterator<Item = &'a *mut ffi::PyObject>,
+) -> usize {
+    parts.zip(addresses).take_while(|(part, address)| part.value.as_ptr() == **address).count()
 }

@@ -61,16 +61,14 @@ fn rehash(
     Ok(())
 }
 
-/// Returns the nodes that the shadow reaches from its root.
+/// Returns the nodes that the shadow reaches from its root, except texts.
 fn walk(graph: &mut Graph) -> Vec<Place> {
     graph.begin_walk();
     let mut reached = vec![ROOT];
     let mut visited = 0;
     while let Some(&place) = reached.get(visited) {
         visited += 1;
-        let first = reached.len();
-        reached.extend(graph[place].state.links());
-        reached.extract_if(first.., |link| !graph.reach(*link)).for_each(drop);
+        graph.reach_parts(place, &mut reached, |_| ());
     }
     reached
 }

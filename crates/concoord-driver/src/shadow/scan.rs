@@ -182,15 +182,7 @@ impl<'py> Walk<'_, 'py> {
         if node.embeds_parts {
             found.embedding.push(place);
         }
-        let first = pending.len();
-        for (position, part) in node.state.parts.iter().enumerate() {
-            let Some(link) = part.link else { continue };
-            pending.push(link);
-            if node.state.shape.has_key_at(position) {
-                found.keys.push(link);
-            }
-        }
-        pending.extract_if(first.., |link| !graph.reach(*link)).for_each(drop);
+        graph.reach_parts(place, pending, |key| found.keys.push(key));
     }
 }
 

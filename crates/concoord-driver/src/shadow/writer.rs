@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use concoord_pickle::opcodes::PROTOCOL;
 use concoord_pickle::patched::{Collection, Fragment, Patch, SPLICES_MAX};
 use concoord_pickle::splices;
 use foldhash::{HashMap, HashSet};
@@ -26,9 +27,6 @@ use crate::python::host::Any;
 
 /// Fewer unchanged bytes than this between two changes of a pickle are written again.
 const RUN_BYTES: usize = 16;
-
-/// The protocol of pickle in which instances are asked for their state.
-const PROTOCOL: u8 = 5;
 
 /// What the writer must know about a record to extend it.
 #[derive(Default)]
@@ -99,7 +97,9 @@ impl Stored {
                 Some(_) | None => writer.pending.push_back(place),
             }
         }
-        let patch = writer.finish()?;
+        let mut patch = writer.finish()?;
+        let released = graph.unreached().into_iter().filter_map(|place| graph[place].number);
+        released.for_each(|number| patch.release(number));
         self.splices += patch.splices();
         let patch = patch.into_bytes();
         self.patch_bytes += patch.len();

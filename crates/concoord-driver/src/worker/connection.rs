@@ -69,12 +69,12 @@ pub(crate) struct Connection {
 
 /// The results of steps that are collected for the next message to the replica.
 #[derive(Default)]
-struct Batch {
+struct Results {
     progress: Vec<StepProgress>,
     bytes: usize,
 }
 
-impl Batch {
+impl Results {
     fn has_room_for(&self, done: &StepProgress) -> bool {
         self.progress.is_empty() || self.bytes + size(done) <= FRAME_RESULTS_BYTES
     }
@@ -182,8 +182,8 @@ impl Connection {
         wake_at: impl Fn() -> PyResult<Option<u64>>,
     ) -> PyResult<()> {
         let mut progress = Vec::new();
-        let mut batch = Batch { progress: Vec::with_capacity(calls.len()), bytes: 0 };
-        let send = |to: &mut Self, batch: &mut Batch| {
+        let mut batch = Results { progress: Vec::with_capacity(calls.len()), bytes: 0 };
+        let send = |to: &mut Self, batch: &mut Results| {
             let wake_at = wake_at()?;
             to.send(&FromWorker::Done { done: std::mem::take(batch).progress, wake_at });
             Ok(())
@@ -215,6 +215,29 @@ impl Connection {
             }
         }
         send(self, &mut batch)
+    }
+
+    /// Sends the results of steps that have all ended. It reports no slow step: only replicas that
+    /// each run a call need to agree on those.
+    pub(super) fn answer(
+        &mut self,
+        py: Python<'_>,
+        progress: Vec<StepProgress>,
+        wake_at: Option<u64>,
+    ) -> PyResult<()> {
+        let mut results = Results::default();
+        for done in progress {
+            if !results.has_room_for(&done) {
+                self.send(&FromWorker::Done {
+                    done: std::mem::take(&mut results).progress,
+                    wake_at,
+                });
+                self.flush(py)?;
+            }
+            results.add(done);
+        }
+        self.send(&FromWorker::Done { done: results.progress, wake_at });
+        Ok(())
     }
 
     /// Sends the queued answers. Then waits at most `limit` for data from the replica or from a

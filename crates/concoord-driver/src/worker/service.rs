@@ -19,6 +19,7 @@ use super::checkpoints::Checkpoints;
 use super::connection::{Connection, message};
 use super::saving::{self, Pickled, Writer};
 use crate::base::activity::{Activity, REPORT_INTERVAL};
+use crate::batch::{Batch, BatchResult};
 use crate::driver::{Driver, Entry};
 use crate::objects::changes::Switch;
 use crate::objects::patch;
@@ -224,19 +225,40 @@ impl<'py> Service<'py> {
             let is_skipped = calls.first().is_some_and(|call| call.step.is_skipped());
             Saver::save_early(py, objects, is_skipped)?;
         }
-        driver.begin_entry(py, entry, calls)?;
-        let apply = |call: &HostedCall, to: &mut Vec<_>| driver.apply(py, &Wire(version), call, to);
-        self.connection.answer_all(py, &self.activity, calls, apply, || driver.wake_at(py))?;
+        let codec = &Wire(version);
+        if Switch::is_on() {
+            self.run_batch(&Batch { py, driver: &driver, codec }, entry, calls)?;
+        } else {
+            driver.begin_entry(py, entry, calls)?;
+            let apply = |call: &HostedCall, to: &mut Vec<_>| driver.apply(py, codec, call, to);
+            self.connection.answer_all(py, &self.activity, calls, apply, || driver.wake_at(py))?;
+        }
         if Saver::take_checkpoint_due(py, objects, self.rules, start.elapsed())
             || self.checkpoints.has_grown(&self.connection)
         {
             self.connection.send(&FromWorker::CheckpointDue);
         }
-        self.end_request(&driver)
+        if Switch::is_on() { self.forget(&driver) } else { driver.end_request(py) }
     }
 
-    fn end_request(&mut self, driver: &Driver) -> PyResult<()> {
-        driver.end_request(self.py)?;
+    fn run_batch(
+        &mut self,
+        batch: &Batch<'_, '_>,
+        entry: Entry,
+        calls: &[HostedCall],
+    ) -> PyResult<()> {
+        let run = || batch.run(entry, calls);
+        let is_forgetting = Switch::get() == Switch::Forgetting;
+        let BatchResult { records, progress, wake_at } =
+            if is_forgetting { self.records.without_effect(run) } else { run() }?;
+        if is_forgetting {
+            self.records.apply(records);
+        }
+        self.connection.answer(self.py, progress, wake_at)
+    }
+
+    /// Replaces the driver, if the switch asks for that.
+    fn forget(&mut self, driver: &Driver) -> PyResult<()> {
         if Switch::get() == Switch::Forgetting && self.checkpoints.open().is_none() {
             let next = Arc::new(driver.successor(self.py)?);
             self.host.activate(self.py, next.running())?;
@@ -260,7 +282,8 @@ impl<'py> Service<'py> {
             Ok(())
         };
         self.connection.answer_all(py, &self.activity, calls, read, || driver.wake_at(py))?;
-        self.end_request(&driver)
+        driver.end_request(py)?;
+        self.forget(&driver)
     }
 
     /// Sends the replica a report on the run times of recent requests, unless the last report was

@@ -1,6 +1,6 @@
 //! Writes the opcodes of a node.
 
-use super::opcodes as op;
+use crate::opcodes as op;
 
 /// A series of opcodes. Each method adds what pickle's stack machine needs for one step.
 #[derive(Default)]

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use super::nodes::{Form, Node, Nodes};
-use super::opcodes as op;
+use crate::opcodes as op;
 
 /// Python's unpickler reads a whole frame at once. A larger opcode stands between two frames.
 const FRAME_BYTES: usize = 64 << 10;
@@ -18,7 +18,7 @@ const FRAME_HEAD: [u8; 9] = [op::FRAME, 0, 0, 0, 0, 0, 0, 0, 0];
 pub(super) fn pickle(nodes: &Nodes<'_>) -> Option<Vec<u8>> {
     let mut writer = Writer {
         nodes,
-        states: vec![State::Unwritten; nodes.numbers()],
+        states: vec![State::Unwritten; nodes.0.len()],
         created: 0,
         texts: HashMap::new(),
         output: Output::new(),
@@ -37,6 +37,7 @@ pub(super) fn pickle(nodes: &Nodes<'_>) -> Option<Vec<u8>> {
 
 struct Writer<'a> {
     nodes: &'a Nodes<'a>,
+    /// The state of each node, in the order of `nodes`.
     states: Vec<State>,
     /// How many nodes are in the memo.
     created: u32,
@@ -60,7 +61,8 @@ enum State {
 impl<'a> Writer<'a> {
     /// Writes a reference to a node that the memo has. Any other node is returned, to be written.
     fn refer_to(&mut self, number: u32) -> Option<Option<OpenNode<'a>>> {
-        let state = self.states.get_mut(number as usize)?;
+        let (position, _, node) = self.nodes.0.get_full(&number)?;
+        let state = self.states.get_mut(position)?;
         match *state {
             State::InMemo(place) => {
                 self.output.recall(place);
@@ -71,15 +73,15 @@ impl<'a> Writer<'a> {
             State::Begun { .. } | State::Unwritten => {}
         }
         *state = State::Begun { created: self.created };
-        OpenNode::new(number, self.nodes.get(number)?).map(Some)
+        OpenNode::new(position, node).map(Some)
     }
 
     fn copy(&mut self, node: &mut OpenNode<'a>, opcode: &'a [u8]) -> Option<()> {
         match opcode {
             [op::PROTO | op::FRAME, ..] => {}
-            [op::CREATED] => drop(self.note_created(node.number)?),
+            [op::CREATED] => drop(self.note_created(node.position)?),
             [op::MEMOIZE] if node.own_place == Some(node.memo.len()) => {
-                node.memo.push(self.note_created(node.number)?);
+                node.memo.push(self.note_created(node.position)?);
             }
             [op::MEMOIZE] => node.memo.push(self.output.memoize()?),
             [op::BINGET | op::LONG_BINGET, place @ ..] => {
@@ -99,8 +101,8 @@ impl<'a> Writer<'a> {
     }
 
     /// Puts the node on top of the stack into the memo, and returns its place there.
-    fn note_created(&mut self, number: u32) -> Option<u32> {
-        let state = self.states.get_mut(number as usize)?;
+    fn note_created(&mut self, position: usize) -> Option<u32> {
+        let state = self.states.get_mut(position)?;
         if let State::InMemo(place) = *state {
             // A cycle through its arguments has created the node already. Use that first value.
             self.output.write(&[op::POP]);
@@ -116,7 +118,8 @@ impl<'a> Writer<'a> {
 
 /// A node that is partly written.
 struct OpenNode<'a> {
-    number: u32,
+    /// The node's position among all nodes.
+    position: usize,
     unread: [&'a [u8]; 3],
     /// What the persistent ids of a pickled node stand for; `None` for a built node.
     links: Option<&'a [u32]>,
@@ -133,7 +136,7 @@ enum Step<'a> {
 }
 
 impl<'a> OpenNode<'a> {
-    fn new(number: u32, node: &'a Node<'a>) -> Option<Self> {
+    fn new(position: usize, node: &'a Node<'a>) -> Option<Self> {
         let (unread, links, own_place) = match &node.form {
             Form::Built { head, tail } => ([*head, &node.body, *tail], None, None),
             Form::Pickled { links } => {
@@ -143,7 +146,7 @@ impl<'a> OpenNode<'a> {
                 ([value, tail, &[]], Some(&**links), own_place)
             }
         };
-        Some(Self { number, unread, links, own_place, memo: Vec::new() })
+        Some(Self { position, unread, links, own_place, memo: Vec::new() })
     }
 
     fn next(&mut self) -> Option<Step<'a>> {

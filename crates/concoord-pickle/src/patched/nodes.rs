@@ -5,17 +5,23 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 
-use super::{Entry, SPLICES_MAX, opcodes};
+use foldhash::fast::RandomState;
+use indexmap::IndexMap;
+
+use super::{Entry, SPLICES_MAX};
+use crate::opcodes;
 
 /// A splice walks over at most this many opcodes to find its position.
 const PIECE_OPCODES: usize = 256;
 
-pub(super) struct Nodes<'a>(Vec<Option<Node<'a>>>);
+/// The nodes by their numbers, in the order of their first definitions.
+pub(super) struct Nodes<'a>(pub(super) IndexMap<u32, Node<'a>, RandomState>);
 
 pub(super) struct Node<'a> {
     pub(super) form: Form<'a>,
     /// The part that splices change: the items of a built node, or the pickle of another one.
     pub(super) body: Cow<'a, [u8]>,
+    pub(super) is_released: bool,
 }
 
 pub(super) enum Form<'a> {
@@ -25,9 +31,7 @@ pub(super) enum Form<'a> {
 
 impl<'a> Nodes<'a> {
     pub(super) fn read(mut entries: &'a [u8]) -> Option<Self> {
-        // Each number is given to a node, whose entry has several bytes.
-        let numbers_max = entries.len();
-        let mut nodes = Self(Vec::new());
+        let mut nodes = IndexMap::<_, Node<'_>, _>::default();
         let mut spliced = HashMap::new();
         let mut splices = 0;
         while !entries.is_empty() {
@@ -43,7 +47,7 @@ impl<'a> Nodes<'a> {
                     if splices > SPLICES_MAX {
                         return None;
                     }
-                    let node = nodes.get(number)?;
+                    let node = nodes.get(&number)?;
                     let pieces = match spliced.remove(&number) {
                         Some(pieces) => pieces,
                         None => Pieces::of(node)?,
@@ -51,27 +55,19 @@ impl<'a> Nodes<'a> {
                     spliced.insert(number, pieces.splice(at, removed, inserted)?);
                     continue;
                 }
+                Entry::Released { number } => {
+                    nodes.get_mut(&number)?.is_released = true;
+                    continue;
+                }
             };
             spliced.remove(&number);
-            let place = Some(number as usize).filter(|place| *place < numbers_max)?;
-            if place >= nodes.0.len() {
-                nodes.0.resize_with(place + 1, || None);
-            }
-            *nodes.0.get_mut(place)? = Some(Node { form, body: body.into() });
+            nodes.insert(number, Node { form, body: body.into(), is_released: false });
         }
         for (number, Pieces { list, .. }) in spliced {
             let body = list.iter().map(|piece| piece.bytes).collect::<Vec<_>>().concat();
-            nodes.0.get_mut(number as usize)?.as_mut()?.body = body.into();
+            nodes.get_mut(&number)?.body = body.into();
         }
-        Some(nodes)
-    }
-
-    pub(super) fn get(&self, number: u32) -> Option<&Node<'a>> {
-        self.0.get(number as usize)?.as_ref()
-    }
-
-    pub(super) const fn numbers(&self) -> usize {
-        self.0.len()
+        Some(Self(nodes))
     }
 }
 

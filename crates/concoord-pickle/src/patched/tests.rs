@@ -93,6 +93,40 @@ fn splices_count_items_across_pieces() {
 }
 
 #[test]
+fn compact_record_has_the_same_pickle_and_takes_the_same_patches() {
+    let compacted = compact(&sample()).unwrap();
+    assert_eq!(compact(&compacted).unwrap(), compacted);
+    let mut patch = Patch::default();
+    patch.splice(1, 2, 1, ints(3..5).as_bytes());
+    patch.splice(2, 25, 1, b"y");
+    let patch = patch.into_bytes();
+    let [long, short] = [sample(), compacted].map(|record| [&*record, &patch].concat());
+    assert_eq!(whole(&long).unwrap(), whole(&short).unwrap());
+    assert_eq!(compact(&long).unwrap(), compact(&short).unwrap());
+}
+
+#[test]
+fn node_goes_once_it_is_released_and_no_other_node_contains_it() {
+    let has_text = |record: &[u8]| record.windows(6).any(|it| it == b"secret");
+    let then = |record: &[u8], write: &dyn Fn(&mut Patch)| {
+        let mut patch = Patch::default();
+        write(&mut patch);
+        compact(&[record, &patch.into_bytes()].concat()).unwrap()
+    };
+    let record = then(&[MAGIC], &|patch| {
+        patch.build(0, &container(Collection::List, |items| items.node(u32::MAX)));
+        patch.build(u32::MAX, &container(Collection::List, |items| items.node(7)));
+        patch.build(7, &container(Collection::List, |items| items.text(b"secret")));
+    });
+    let release = |patch: &mut Patch| [7, u32::MAX].map(|it| patch.release(it))[0];
+    let remove = |patch: &mut Patch| patch.splice(0, 0, 1, &[]);
+    let [released, removed] = [then(&record, &release), then(&record, &remove)];
+    assert!(has_text(&released) && has_text(&removed));
+    assert_eq!(whole(&released).unwrap(), whole(&record).unwrap());
+    assert!(!has_text(&then(&released, &remove)) && !has_text(&then(&removed, &release)));
+}
+
+#[test]
 fn cycle_of_tuples_is_invalid() {
     let mut patch = Patch::first();
     patch.build(0, &container(Collection::Tuple, |items| items.node(1)));
@@ -118,6 +152,7 @@ fn no_change_of_a_byte_causes_a_panic() {
             let mut changed = sample.clone();
             changed[at] = byte;
             drop(whole(&changed));
+            drop(compact(&changed));
         }
     }
 }

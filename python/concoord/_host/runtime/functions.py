@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections.abc
 import functools
 import gc
-from typing import TYPE_CHECKING, Any, Never, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Never, TypeVar, cast, overload
 
 from concoord._base import rules
 from concoord._base.facets import Kind, declared, kind_of
@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
     from concoord._concoord import Running
     from concoord._values.forwarding import ObjectName
+
+    Exceptions = type[Exception] | tuple[type[Exception], ...]
 
 F = TypeVar("F", bound="Callable[..., Any]")
 T = TypeVar("T")
@@ -62,7 +64,11 @@ def running_for(function: str, in_constructor: str = NOT_IN_CONSTRUCTOR) -> Runn
     raise RuntimeError(message)
 
 
-def atomic(method: F) -> F:
+@overload
+def atomic(method: F) -> F: ...
+@overload
+def atomic(*, keep_on: Exceptions) -> Callable[[F], F]: ...
+def atomic(method: Any = NOT_GIVEN, *, keep_on: Exceptions = ()) -> Any:
     """Make the methods of a class all or nothing, and let them call other objects.
 
     >>> @concoord.atomic
@@ -101,12 +107,21 @@ def atomic(method: F) -> F:
             and the methods of subclasses. Constructors, migrations and hooks such as
             `__concoord_removing__` stay as they are. A property or an operator is atomic when a
             client or another object calls it.
+        keep_on: An exception class, or a tuple of them, after which a single method keeps its
+            changes. Replicas don't support this yet, and the call raises `RuntimeError`.
     """
-    if isinstance(method, type):
-        setattr(method, ATOMIC_CLASS, True)
-        mark_atomic_class(method)
-        return method
-    return cast("F", _atomic_function(method, is_implied=False))
+    kept = keep_on if isinstance(keep_on, tuple) else (keep_on,)
+    if not all(isinstance(it, type) and issubclass(it, Exception) for it in kept):
+        raise TypeError(f"keep_on takes an exception class or a tuple of them, not {keep_on!r}")
+    if method is NOT_GIVEN:
+        return functools.partial(atomic, keep_on=kept)
+    if not isinstance(method, type):
+        return _atomic_function(method, is_implied=False, keep_on=kept)
+    if kept:
+        raise TypeError(f"keep_on is for a single method, not for the class {method.__name__}")
+    setattr(method, ATOMIC_CLASS, True)
+    mark_atomic_class(method)
+    return method
 
 
 def mark_atomic_class(cls: type) -> None:
@@ -117,18 +132,6 @@ def mark_atomic_class(cls: type) -> None:
 def _implied_atomic(function: Any) -> Any:
     is_atomic = without_atomic(function) is not function
     return function if is_atomic else _atomic_function(function, is_implied=True)
-
-
-def keeping(*keep_on: type[BaseException]) -> Callable[[F], F]:
-    """Return a decorator like `atomic`, whose method keeps its changes after these exceptions.
-
-    It has an effect only where each call saves its changes: see the driver's `objects/changes.rs`.
-    """
-
-    def mark(method: F) -> F:
-        return cast("F", _atomic_function(method, is_implied=False, keep_on=keep_on))
-
-    return mark
 
 
 def _atomic_function(

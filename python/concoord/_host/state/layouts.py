@@ -160,14 +160,31 @@ def attributes_of(instance: Any) -> dict[str, Any] | None:
     return object.__getattribute__(instance, "__dict__") if type(instance).__dictoffset__ else None
 
 
+def attribute_values(instance: Any) -> list[Any]:
+    """Return the values of an instance's slots, and then the keys and values of its `__dict__`."""
+    values = []
+    for slot in _raw_slots(type(instance)).values():
+        try:
+            values.append(slot.__get__(instance))
+        except AttributeError:
+            values.append(UNSET)
+    return [*values, *itertools.chain.from_iterable((attributes_of(instance) or {}).items())]
+
+
+def set_attribute_values(instance: Any, values: list[Any]) -> None:
+    """Give an instance what `attribute_values` has returned. This runs no method of the class."""
+    rest = iter(values)
+    _refill_slots(instance, rest)
+    if (attributes := attributes_of(instance)) is not None:
+        _refill_mapping(attributes, dict, list(rest))
+
+
 def refill(value: Any, cls: Any, parts: list[Any]) -> None:
     """Give a mutable value its earlier class and parts. This runs no method of the class."""
     if type(value) is not cls:
         object.__setattr__(value, "__class__", cls)
     rest, base = iter(parts), _base_of(cls)
-    for slot, part in zip(_raw_slots(cls).values(), rest, strict=False):
-        with contextlib.suppress(AttributeError):  # it is empty already
-            slot.__delete__(value) if part is UNSET else slot.__set__(value, part)
+    _refill_slots(value, rest)
     if cls.__dictoffset__ and (attributes := next(rest)) is not value.__dict__:
         object.__setattr__(value, "__dict__", attributes)
     items = list(rest)
@@ -180,6 +197,12 @@ def refill(value: Any, cls: Any, parts: list[Any]) -> None:
     elif base in {list, set, collections.deque}:
         base.clear(value)
         (base.update if base is set else base.extend)(value, items)
+
+
+def _refill_slots(value: Any, parts: Iterable[Any]) -> None:
+    for slot, part in zip(_raw_slots(type(value)).values(), parts, strict=False):
+        with contextlib.suppress(AttributeError):  # it is empty already
+            slot.__delete__(value) if part is UNSET else slot.__set__(value, part)
 
 
 def _refill_mapping(value: Any, base: Any, items: list[Any]) -> None:

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use concoord_pickle::opcodes as op;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{
@@ -10,7 +11,6 @@ use pyo3::types::{
 };
 use pyo3::{IntoPyObjectExt, intern};
 
-use super::opcodes as op;
 use super::writer::exactly;
 use super::{Attempt, Plain, Stop, find_global};
 use crate::pickling::parts::{KEY_DEPTH_MAX, Layout, PlainForm, is_scalar};

@@ -1,5 +1,6 @@
 //! Pickles a value, with exactly the bytes that CPython's C pickler would write.
 
+use concoord_pickle::opcodes as op;
 use foldhash::{HashMap, HashMapExt};
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -9,7 +10,6 @@ use pyo3::types::{
     PyTuple, PyType,
 };
 
-use super::opcodes as op;
 use super::{Attempt, BYTES_MAX, Plain, Stop};
 use crate::pickling::parts::PlainForm;
 use crate::python::host::Any;
