@@ -15,7 +15,7 @@ import json
 import time
 from argparse import Namespace
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 from loads import jobs, pages, tpcc, transfers
 from runner import builds, servers
@@ -24,7 +24,7 @@ from runner.rounds import Figures, alternate, shares
 from runner.servers import FOLDER
 from runner.tables import Rows
 from support.cluster import DURABLE, Cluster
-from support.processes import cpu_seconds
+from support.processes import children_of, cpu_seconds
 
 CLIENTS = 64
 CUSTOMERS = 1000
@@ -37,6 +37,10 @@ class Prepared(NamedTuple):
     pids: list[int]
     drive: Callable[[], int]
     """Runs one round of the load, and returns how many operations it has completed."""
+
+    def of_workers(self) -> Self:
+        """Return the same load, which counts only the time of the replica's workers."""
+        return self._replace(pids=[it for pid in self.pids for it in children_of(pid)])
 
     def measure(self, _load: str) -> Figures:
         """Run one round, and return the replica's processor time per operation."""
@@ -161,6 +165,7 @@ def options(add: Callable) -> None:
     add("--folder", **FOLDER)
     add("--loads", nargs="+", choices=LOADS, default=LOADS)
     add("--shrink", type=int, default=1, choices=(1, 10, 100), help="divides the numbers of rows")
+    add("--workers-only", action="store_true", help="leave out the time of the replica itself")
     add("--rounds", type=int, default=5)
     add("--seconds", type=int, default=3, help="about how long each load runs")
 
@@ -171,5 +176,7 @@ def run(options: Namespace) -> Rows:
     for load in options.loads:
         with contextlib.ExitStack() as stack:
             both = [LOADS[load](Setup(stack, it, options)) for it in (before, now)]
+            if options.workers_only:
+                both = [it.of_workers() for it in both]
             results = alternate(Prepared.measure, both, [load], options.rounds, warm_ups=1)
         yield {"load": load, **shares(*results[load].values())}

@@ -36,10 +36,14 @@ class Program(NamedTuple):
     name: str
     process: subprocess.Popen[str]
 
+    def ask(self, line: str) -> float:
+        """Return the figure with which the program answers a line."""
+        print(line, file=self.process.stdin, flush=True)
+        return float(self.process.stdout.readline())
+
     def measure(self, call: str) -> Figures:
         """Run one round."""
-        print(call, file=self.process.stdin, flush=True)
-        return {"µs": float(self.process.stdout.readline())}
+        return {"µs": self.ask(call)}
 
 
 @contextlib.contextmanager
