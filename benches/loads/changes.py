@@ -3,7 +3,8 @@
 This checkout saves the changes of each call, which `CONCOORD_TEST_CHANGES` switches on. The other
 revision runs the same class as usual. Both need numpy and pydantic. The two take turns after a
 warm-up, and the median of the rounds is reported. A second table has the memory of the object, and
-the bytes that one write yields. The sizes in the names of the objects hold for 100,000 `--rows`.
+the bytes of one write's patch. Writing the record anew, whenever its patches outgrow it, about
+doubles those bytes. The sizes in the names of the objects hold for 100,000 `--rows`.
 """
 
 from argparse import Namespace
@@ -56,7 +57,7 @@ def run(options: Namespace) -> Rows:
                     "object": SHAPES[shape],
                     "MB before": first.ask(f"{holder}:memory"),
                     "MB now": second.ask(f"{holder}:memory"),
-                    "bytes of a write": second.ask(f"{holder}:bytes"),
+                    "bytes of a patch": second.ask(f"{holder}:bytes"),
                 }
             )
             results = alternate(

@@ -15,6 +15,8 @@ import concoord
 
 BATCH = 64
 WRITES = 1000
+SETTLING_SECONDS = 3
+"""Until a checkpoint has stored a new object, the worker also has its record."""
 
 
 @dataclasses.dataclass
@@ -132,6 +134,7 @@ def serve(folder: str, seconds: float) -> None:
             concoord.create(holder, shape, int(rows))
             if name == "memory":
                 holder.write()
+                time.sleep(SETTLING_SECONDS)
                 figure = (sum(memory_of(it, "Pss_Anon") for it in workers) - at_start) / 1e6
             elif name == "bytes":
                 figure = patch_bytes(shape, int(rows))

@@ -101,6 +101,10 @@ class Cart:
 
     def store_what_loads_as_lock(self):
         self.items.append(LoadsAsLock())
+        self.add_soon()
+
+    def add_soon(self):
+        concoord.call_later(1, "add", "late")
 
     def hide(self, secret):
         self.items.append(secret)
@@ -241,10 +245,12 @@ def test_read_stores_nothing_in_a_class_with_its_own_format(run):
     )
 
 
-def test_object_that_loads_with_an_unpicklable_value_can_be_removed(run):
+def test_object_that_loads_with_an_unpicklable_value_holds_up_no_timer_and_can_be_removed(run):
     run("ada.store_what_loads_as_lock()")
     run(
         "assert \"a value that can't be stored\" in error(ada.add, 'tea')",
+        "bob.add_soon()",
+        "wait_for(lambda: bob.last()[0])",
         "concoord.remove(ada)",
         "ada.add('jam')",
     )

@@ -78,8 +78,8 @@ impl Batch<'_, '_> {
         // The error of a save concerns one of the calls, which gets it again when it runs alone.
         let (_, ending) =
             all_or_nothing::run(py, runner, Owner::Group, is_last, run_all, has_failed);
-        runner.activity().restart_limit();
         changes::end_step(py, driver.objects())?;
+        runner.activity().restart_limit();
         if ending == Ending::Succeeded {
             to.append(&mut progress);
         }

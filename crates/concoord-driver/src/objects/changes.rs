@@ -55,24 +55,29 @@ pub(crate) fn begin(py: Python<'_>, objects: &Objects, key: &Key) -> PyResult<()
         it.is_untouched = false;
         it.is_saved = false;
     });
-    if !is_first || object.is_unloadable() {
+    if object.is_unloadable() {
         return Ok(());
     }
-    if object.with_tracking(|it| std::mem::take(&mut it.may_be_changed_by_reads)) {
-        return_to_record(py, objects, &object)?;
+    if is_first {
+        begin_first(py, objects, &object)?;
     }
-    match ensure_shadow(py, objects, &object) {
-        Ok(()) => {
-            object.with_tracking(|it| it.is_untouched = true);
-            // An earlier step of this entry may have left the object with the version of its record.
-            object.set_version(objects.index());
-        }
+    // An earlier save in this entry may have left the object with the version of its record.
+    object.set_version(objects.index());
+    Ok(())
+}
+
+fn begin_first(py: Python<'_>, objects: &Objects, object: &Object) -> PyResult<()> {
+    if object.with_tracking(|it| std::mem::take(&mut it.may_be_changed_by_reads)) {
+        return_to_record(py, objects, object)?;
+    }
+    match ensure_shadow(py, objects, object) {
+        Ok(()) => object.with_tracking(|it| it.is_untouched = true),
         // No change of the object could be saved. Like an unloadable one, it can still be removed.
         Err(error) if error.is_instance_of::<PyException>(py) => {
             let reason =
                 format!("it loads with a value that can't be stored: {}", describe(py, &error));
-            objects.changed().remove(key);
-            objects.changed().add(&Object::unloadable(py, key, &reason));
+            objects.changed().remove(&object.key);
+            objects.changed().add(&Object::unloadable(py, &object.key, &reason));
         }
         Err(error) => return Err(error),
     }

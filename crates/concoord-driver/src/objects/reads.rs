@@ -23,7 +23,8 @@ pub(crate) fn run<T>(
         return code();
     };
     let is_changed = objects.changed().get(key).is_some();
-    if is_changed && !is_compared_whole(&object) {
+    let is_inner = objects.frames().count() > 1;
+    if is_inner && is_changed && !is_compared_whole(&object) {
         objects.changed().note_costly_read();
     }
     let (result, has_changed) = if can_undo(py, objects, &object)? {
@@ -41,8 +42,8 @@ pub(crate) fn run<T>(
     result
 }
 
-/// Whether a read has met a large or opaque object with unsaved changes, since this was last called.
-/// Such a read costs a scan and an undo, so it is better to save each call by itself.
+/// Whether a method has read a large or opaque object with unsaved changes, since this was last
+/// called. Each such read costs a scan and an undo, so it is better to save each call by itself.
 pub(crate) fn take_costly(objects: &Objects) -> bool {
     objects.changed().take_costly_read()
 }
