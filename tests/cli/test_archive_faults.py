@@ -263,6 +263,7 @@ def test_mount_point_gets_no_backup_after_the_loss_of_its_mount(tmp_path):
         assert bank.saved("a", "--path=balance") == 101
 
 
+@pytest.mark.long
 def test_removed_key_verifies_old_points_but_restores_none(tmp_path):
     with Bank(tmp_path / "bank") as bank:
         bank.open()
@@ -290,6 +291,7 @@ def test_removed_key_verifies_old_points_but_restores_none(tmp_path):
         assert "no point is damaged" in verified.stderr
 
 
+@pytest.mark.long
 def test_corrected_endpoint_in_a_profile_needs_no_restart(bucket, tmp_path, monkeypatch):
     def write_profile(url):
         (tmp_path / "config").write_text(f"[default]\nendpoint_url = {url}\n")

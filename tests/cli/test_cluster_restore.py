@@ -87,6 +87,7 @@ def test_code_that_the_replicas_cannot_run_changes_nothing(project, cluster, mon
     tea.uninstall()
 
 
+@pytest.mark.long
 def test_restore_needs_the_key_a_signature_and_room_for_its_backup(cluster: Cluster):
     cluster.start(COUNTER)
     cluster.ask("call", "increment")

@@ -266,6 +266,7 @@ def test_folder_is_found_by_added_classes_and_by_former_names(host, is_from_2_x:
     assert host.folders() == ["14000"]
 
 
+@pytest.mark.long
 def test_folder_of_2_4_is_found_by_any_of_its_classes(host: Host) -> None:
     released = Path(__file__).parents[1] / "released/2.4/killed-1/data.tar.xz"
     shutil.unpack_archive(released, host.folder / "old", filter="data")

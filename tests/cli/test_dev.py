@@ -249,6 +249,7 @@ def test_alerts_and_dashboard_are_valid(tmp_path: Path) -> None:
     subprocess.run(["promtool", "check", "rules", ALERTS, tmp_path / "rules"], check=True)
 
 
+@pytest.mark.long
 def test_alerts_and_dashboard_use_metrics_that_are_measured(tmp_path: Path, bank) -> None:
     (tmp_path / "invoices.py").write_text(blocks(TUTORIAL, "python")[0])
     with Dev(tmp_path, "invoices.Invoices") as dev:

@@ -82,6 +82,7 @@ def test_local_objects_erase_events():
     assert objects.emitted(Account, "ada") == []
 
 
+@pytest.mark.long
 def test_events_and_history_end_by_age_in_an_idle_cluster(tmp_path):
     with Bank(tmp_path / "bank", "--history-keep=6s", size=3, interval=0) as bank:
         bank.open()

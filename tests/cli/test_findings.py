@@ -52,6 +52,7 @@ def test_pytest_passes_and_shows_each_finding_once(tmp_path: Path, options: list
     assert output.count(FINDING) == 1
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_cluster_outside_pytest_prints_findings_only_if_there_are_some(tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(f"{SHOP}class Clean:\n    def f(self): pass\n")

@@ -76,6 +76,7 @@ def test_first_replica_with_another_class_stops_if_its_cluster_connects(tmp_path
         assert f"the cluster of {cluster.addresses[1]} still runs" in cluster.log(0)
 
 
+@pytest.mark.long
 def test_same_commands_start_a_new_cluster_in_memory_after_all_were_killed(tmp_path: Path) -> None:
     with Cluster(tmp_path, size=2) as cluster:
         for _ in range(2):

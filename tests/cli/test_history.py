@@ -98,6 +98,7 @@ def metric(address: str, name: str, prefix: str = "concoord_history") -> float:
         return float(re.search(rf"^{prefix}_{name} (\S+)", reply.read().decode(), re.MULTILINE)[1])
 
 
+@pytest.mark.long
 def test_follower_without_clients_runs_and_times_a_lone_call() -> None:
     def entries_run(address: str) -> float:
         return metric(address, "apply_duration_seconds_count", "concoord")

@@ -50,6 +50,7 @@ def test_objects_come_back_on_all_replicas_and_others_keep_their_changes(tmp_pat
             assert len(bank.json("objects", "show", "Account", name)["timers"]) == 1
 
 
+@pytest.mark.long
 def test_objects_and_items_are_migrated_to_changed_and_renamed_classes(bank):
     bank["a"].book(5)
     bank.ask("snapshot", "save", "backup")
@@ -167,6 +168,7 @@ def test_parts_of_a_restore_that_has_failed_stay_hidden_and_go_with_an_erasure(b
     bank.until(lambda: not is_stored())
 
 
+@pytest.mark.long
 def test_parts_of_a_restore_that_has_failed_expire_after_an_hour(tmp_path):
     def set_clock(minutes):
         (tmp_path / "later").write_text(str(minutes * 60_000))

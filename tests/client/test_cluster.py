@@ -30,6 +30,7 @@ def test_counter_survives_the_death_of_a_replica(cluster: Cluster) -> None:
         assert (c.getvalue(), c.text()) == (1, "The counter value is 1")
 
 
+@pytest.mark.long
 def test_python_object_survives_the_death_of_a_replica(cluster: Cluster) -> None:
     cluster.start("tencounter.TenCounter", 3)
     with concoord.proxy_for(tencounter.TenCounter)(cluster.bootstrap) as c:

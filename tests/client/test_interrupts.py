@@ -59,7 +59,7 @@ for turn in range(150):
 """
 
 
-@pytest.mark.long_after(2)
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "way", "back"),
     [
@@ -362,6 +362,7 @@ made.stop()
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("library", ["gevent", "eventlet"])
 def test_green_threads_acquire_the_lock_in_turn(cluster: Cluster, library: str) -> None:
     if importlib.util.find_spec(library) is None:

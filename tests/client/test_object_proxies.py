@@ -295,6 +295,7 @@ def test_proxy_class_is_cached_until_its_class_changes(monkeypatch):
     assert hasattr(concoord.proxy_for(Plain), "added")
 
 
+@pytest.mark.long
 @pytest.mark.heavy
 def test_older_proxies_iterate_as_the_class_does(session, address, name):
     session.get(Cart, name).add("a").add("b")

@@ -15,6 +15,7 @@ from concoord.proxy import Counter
 from concoord.testing import Cluster
 
 
+@pytest.mark.long
 def test_all_that_have_a_timeout_or_are_lazy_outlast_a_plain_session() -> None:
     with Cluster(1, durable=True) as cluster, contextlib.ExitStack() as stack:
         address = cluster.address

@@ -354,6 +354,7 @@ def test_cancelled_task_waits_for_no_call(cluster):
     asyncio.run(main())
 
 
+@pytest.mark.long
 def test_calls_run_once_and_in_order_through_failovers_and_an_outage_stops_the_batch():
     count = 8 * UNDER_WAY_MAX
     with Cluster(3, Shelf) as cluster, concoord.Session(cluster.address) as db:

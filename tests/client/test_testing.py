@@ -137,6 +137,7 @@ def test_partition_without_root_is_refused(monkeypatch: pytest.MonkeyPatch) -> N
         cluster.partition([0])
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_replicas_can_import_what_the_test_imports(tmp_path: Path) -> None:
     (tmp_path / "till.py").write_text(

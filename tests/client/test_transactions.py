@@ -462,6 +462,7 @@ def test_token_is_checked_for_each_call_and_removal_is_audited(cluster, session,
     assert ("reset", f'{REMOVE} of Ledger "own"') in events
 
 
+@pytest.mark.long
 def test_each_transfer_runs_once_and_whole_while_leaders_die(cluster, session) -> None:
     ledgers = [Place(session).ledger(balance=10) for _ in range(20)]
     count, is_over = Place(session).ledger(), threading.Event()

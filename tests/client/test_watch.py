@@ -48,6 +48,7 @@ class Watcher(threading.Thread):
         return self.seen
 
 
+@pytest.mark.long
 def test_watch_returns_every_change_in_order_while_the_leader_dies() -> None:
     with (
         Cluster(3, "tencounter.TenCounter") as cluster,

@@ -112,6 +112,7 @@ def running(command: str) -> Iterator[subprocess.Popen[str]]:
             process.terminate()
 
 
+@pytest.mark.long
 def test_folder_is_shown_saved_and_restored() -> None:
     cart, add_tea = blocks(FOLDER, "python")
     Path("shop.py").write_text(cart)
@@ -148,6 +149,7 @@ def test_folder_of_a_killed_replica_repeats_its_calls_after_an_update(
     assert project.output(add_tea) == str(count + 1)
 
 
+@pytest.mark.long
 def test_class_of_a_folder_is_corrected_migrated_renamed_and_removed() -> None:
     first, program, migrating, _ = blocks(UPGRADE, "python")
     for source, total in (first, 2), (first.replace("+= 2", "+= 1"), 3):

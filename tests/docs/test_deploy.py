@@ -81,6 +81,7 @@ def start_learner(pods: Pods, name: str) -> str:
     return f"{host}:14000"
 
 
+@pytest.mark.long
 def test_learner_runs_reads_and_gets_no_vote_even_after_a_restart(pods: Pods) -> None:
     start_stateful_set(pods, *(f"concoord-{n}" for n in range(3)))
     pods.run("upgrade concoord.object.bank.Bank")
@@ -221,6 +222,7 @@ def command_of(service: str) -> str:
     return command.replace("/mnt/", "../")
 
 
+@pytest.mark.long
 def test_systemd_units_start_three_hosts_and_restore_them_after_their_loss(pods: Pods) -> None:
     command = command_of("concoord") + " --archive-interval 0.2"
     for pod in "abc":

@@ -93,6 +93,7 @@ def wait_until_a_failure_is_survived() -> None:
     until(lambda: shell(status).startswith("health: survives the failure of any one replica"))
 
 
+@pytest.mark.long
 def test_invoices_are_deployed_upgraded_and_rolled_back(stack, monkeypatch) -> None:
     addresses = start_cluster(stack, monkeypatch, *[PRODUCTION] * 3)
     wait_until_a_failure_is_survived()
@@ -119,6 +120,7 @@ def test_two_replicas_and_a_witness_found_a_cluster_and_get_quotas(stack, monkey
     assert [size for size in ("50.0 GiB", "4.0 GiB") if size not in quotas] == []
 
 
+@pytest.mark.long
 def test_token_is_created_and_revoked_and_the_key_is_replaced(stack, monkeypatch) -> None:
     addresses = start_cluster(stack, monkeypatch, *[PRODUCTION] * 3)
     wait_until_a_failure_is_survived()

@@ -50,6 +50,7 @@ def calls_in(history: str) -> list[list[str]]:
     return [re.split(r"  +", line)[-2:] for line in history.splitlines() if line[0].isdigit()]
 
 
+@pytest.mark.long
 def test_guide_to_exploring_runs_from_its_top() -> None:
     billing, *examples = blocks(EXPLORE, "python")
     Path("billing.py").write_text(billing)

@@ -182,6 +182,7 @@ def test_guide_to_searches_prints_what_it_shows() -> None:
     assert_comments_show(program, run_program(*program))
 
 
+@pytest.mark.long
 def test_guide_to_transactions_prints_what_it_shows() -> None:
     bank, *program, wallets, repeating = blocks("docs/guide/transactions.md", "python")
     Path("bank.py").write_text(bank)

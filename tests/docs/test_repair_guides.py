@@ -76,6 +76,7 @@ def issue_and_archive(cluster: Cluster, *shops: str) -> str:
     return f"'{datetime.now(UTC):%F %T.%f} UTC'"
 
 
+@pytest.mark.long
 def test_cluster_is_checked_and_a_method_is_blocked(cluster: Cluster) -> None:
     invoices = invoices_of(cluster, "berlin")
     invoices.issue("Ada", 4200)

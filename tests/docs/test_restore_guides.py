@@ -108,6 +108,7 @@ def hosts(tmp_path_factory):
         yield hosts
 
 
+@pytest.mark.long
 def test_folder_from_another_python_and_key_becomes_a_cluster(hosts: Hosts, project: Project):
     pythons = other_pythons()
     if not pythons:
@@ -151,6 +152,7 @@ def test_folder_from_another_python_and_key_becomes_a_cluster(hosts: Hosts, proj
     assert (refused.returncode, "Add --replace" in refused.stderr) == (8, True)
 
 
+@pytest.mark.long
 def test_cluster_goes_back_to_a_time_and_undoes_that(hosts: Hosts):
     hosts.start_as_in_guide(0, 1, 2)
     members = hosts.member_ids()

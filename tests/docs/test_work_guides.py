@@ -95,6 +95,7 @@ def test_timers_of_the_guide_fire() -> None:
     run_examples(waiting, testing, SOLD_AND_REMOVED_SEATS)
 
 
+@pytest.mark.long
 def test_failed_timer_is_listed_and_retried() -> None:
     seat = examples_of("timers")[0]
     listing, upgrade, retry = commands_of("timers")
@@ -107,6 +108,7 @@ def test_failed_timer_is_listed_and_retried() -> None:
     run_program(OPEN_SEAT, 'while seat.status != "free": time.sleep(0.05)')
 
 
+@pytest.mark.long
 def test_worker_runs_the_jobs_that_the_guide_starts() -> None:
     start, signal, export, orders, confirm, schedule, _ = save_billing()
     Path("orders.py").write_text(orders)

@@ -103,6 +103,7 @@ def test_command_for_a_cluster_is_refused(opened, line: str, advice: str) -> Non
     assert advice in output(opened[0], line, USAGE)
 
 
+@pytest.mark.long
 def test_refused_upgrade_names_the_folder(opened) -> None:
     project, _ = opened
     failing = "\n    @concoord.migration(1)\n    def fail(self):\n        raise KeyError\n"

@@ -57,6 +57,7 @@ def migration(number: int, name: str, statement: str) -> str:
     return f"\n    @concoord.migration({number})\n    def {name}(self):\n        {statement}\n"
 
 
+@pytest.mark.long
 def test_objects_of_a_missing_class_wait_for_its_return(project: Project) -> None:
     project.write("shop.py", SHOP + COUPON + "class Till: ...")
     project.output(OPEN + GIVE + "coupon.expire_soon()")
@@ -106,6 +107,7 @@ class Line:
     assert (done.stdout, done.stderr) == ("[]\n", "")
 
 
+@pytest.mark.long
 def test_class_of_a_missing_file_runs_from_its_stored_source_if_it_can(project: Project) -> None:
     billing = project.folder / "billing"
     billing.mkdir()

@@ -83,6 +83,7 @@ def test_time_at_a_breakpoint_counts_towards_no_limit(project: Project, monkeypa
                 assert added.result() == 1
 
 
+@pytest.mark.long
 def test_dev_keeps_its_data_and_stops_at_breakpoints(project: Project) -> None:
     command = [*CONCOORD, "dev", *ANY_PORTS, "shop", "--data-dir", "data"]
     project.output(OPEN + "cart.add('tea')")
@@ -101,6 +102,7 @@ def test_dev_keeps_its_data_and_stops_at_breakpoints(project: Project) -> None:
     assert project.output(OPEN + "print(cart.show())") == "['tea', 'milk']"
 
 
+@pytest.mark.long
 def test_dev_hosts_a_module_prints_code_that_runs_and_each_print_once(project: Project) -> None:
     project.write("shop.py", SHOP + ROOM)
     with Dev(project.folder, "shop") as dev:

@@ -65,6 +65,7 @@ def importers_after_edit(project: Project, edited: str) -> list[str]:
     return (project.folder / "imports").read_text().splitlines()
 
 
+@pytest.mark.long
 def test_edit_starts_few_interpreters(project: Project) -> None:
     project.write("shop.py", NOTES_IMPORTS + SHOP)
     project.output(OPEN + "cart.add(1)")
@@ -87,12 +88,14 @@ MIGRATED = []
 """
 
 
+@pytest.mark.long
 def test_rehearsed_migration_leaves_no_trace_in_the_new_worker(project: Project) -> None:
     project.output(OPEN + "cart.add(7)")
     project.write("shop.py", SHOP + COUNTS_MIGRATIONS)
     assert project.output(OPEN + "print(cart.show())") == "[1]"
 
 
+@pytest.mark.long
 def test_check_imports_no_file_that_the_worker_has_refused(project: Project) -> None:
     project.output(OPEN)
     refused = SHOP + "assert b'worker' not in pathlib.Path('/proc/self/cmdline').read_bytes()"

@@ -28,7 +28,7 @@ def tea(project: Project, monkeypatch: pytest.MonkeyPatch) -> Tea:
     return tea
 
 
-@pytest.mark.long_after(1)
+@pytest.mark.long
 @pytest.mark.parametrize("version", ["1.0.1", "1.1.0"])
 def test_values_keep_their_names_up_and_down(project: Project, tea: Tea, version: str) -> None:
     project.output(FILL)
@@ -40,7 +40,7 @@ def test_values_keep_their_names_up_and_down(project: Project, tea: Tea, version
         assert (project.data / f"concoord-open/converted-{number}").exists()
 
 
-@pytest.mark.long_after(1)
+@pytest.mark.long
 @pytest.mark.parametrize("module", ["tea", "money"], ids=["directly", "through_own_module"])
 def test_package_that_only_a_method_imports_is_converted(
     project: Project, tea: Tea, module: str

@@ -114,6 +114,7 @@ def test_update_of_a_package_converts_once_and_keeps_a_backup(project: Project, 
     assert exported_items(project.command("export", "--backup", str(backup)).stdout) == [1, 2]
 
 
+@pytest.mark.long
 def test_conversion_does_not_run_the_stored_hook_again(project: Project, tea: Tea) -> None:
     project.output(OPEN + "cart.add(1)")
     hook = "\n    def __concoord_migrate__(self): self.items.append('migrated')\n"
@@ -123,6 +124,7 @@ def test_conversion_does_not_run_the_stored_hook_again(project: Project, tea: Te
     assert project.output(SHOW) == "[1, 'migrated']"
 
 
+@pytest.mark.long
 def test_class_of_another_branch_is_kept_although_its_package_is_gone(project, tea) -> None:
     with_coupons = "import tea" + SHOP + "class Coupon:\n    def use(self): self.is_used = True\n"
     project.write("shop.py", with_coupons)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
+import pytest
 from support.folders import OPEN, SHOP
 
 if TYPE_CHECKING:
@@ -19,6 +20,7 @@ class Box:
 WITH_BOX = "import shapes" + SHOP + "\n    def pack(self): self.items.append(shapes.Box())\n"
 
 
+@pytest.mark.long
 def test_dry_run_warns_of_what_would_refuse_the_upgrade(project: Project) -> None:
     with project.running(OPEN) as program:
         assert program.ask("cart.add(1)") == "1"

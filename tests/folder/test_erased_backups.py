@@ -101,6 +101,7 @@ def backup(project: Project, migrated: Project) -> Path:
     return project.data / "concoord-open" / "backup-1"
 
 
+@pytest.mark.long
 def test_backups_lose_the_object_and_its_children_and_still_restore(
     project: Project, backup: Path
 ) -> None:
@@ -114,6 +115,7 @@ def test_backups_lose_the_object_and_its_children_and_still_restore(
     project.output(OPEN + "add('bob', 'secret-1')")
 
 
+@pytest.mark.long
 def test_backup_loses_a_built_in_object_and_the_replies_of_a_running_program(
     project: Project,
 ) -> None:
@@ -127,6 +129,7 @@ def test_backup_loses_a_built_in_object_and_the_replies_of_a_running_program(
     assert files_with(project, "secret-3") | files_with(project, "secret-4") == set()
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("backup")
 def test_later_backup_keeps_a_new_object_of_the_same_name(project: Project) -> None:
     with project.running(OPEN) as program:

@@ -76,7 +76,7 @@ def test_first_write_of_the_next_program_works(project: Project, disk: SmallDisk
 
 
 # With more space, the conversion succeeds, and its backup fails.
-@pytest.mark.long_after(1)
+@pytest.mark.long
 @pytest.mark.parametrize("free_mib", [4, 50])
 def test_conversion_advises_to_free_space(project, disk, monkeypatch, free_mib: int) -> None:
     project.write("shop.py", "import tea" + SHOP)

@@ -29,6 +29,7 @@ def test_two_hosts_join_the_one_with_the_folder(hosts):
     assert hosts.ask("call", "--class=shop.Cart", "--name=ada", "add", '["jam"]') == "2\n"
 
 
+@pytest.mark.long
 def test_two_hosts_wait_for_the_one_with_the_folder(hosts):
     hosts.replicas.append(hosts.spawn("placeholder", "true"))
     early = [hosts.launch(n, "replica", "-b", hosts.bootstrap) for n in (1, 2)]

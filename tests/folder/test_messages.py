@@ -72,6 +72,7 @@ concoord.remove(db.get(shop.Child, "bob"))
     assert warned.count("may have been removed earlier") == 1
 
 
+@pytest.mark.long
 def test_history_and_state_show_the_text_of_a_url(project: Project) -> None:
     project.write("shop.py", RECORDS_URL)
     project.output("""

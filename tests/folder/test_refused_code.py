@@ -81,7 +81,7 @@ def test_restore_and_dev_accept_stored_code(project: Project) -> None:
         assert "refused" not in dev.log()
 
 
-@pytest.mark.long_after(2)
+@pytest.mark.long_after(1)
 @pytest.mark.cluster
 @pytest.mark.parametrize(
     ("source", "reason"),

@@ -158,6 +158,7 @@ def test_folder_is_restored_into_a_new_one_but_not_while_either_is_open(project:
     assert project.output(SHOW.replace("./data", "./new")) == "[1]"
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("_saved")
 @pytest.mark.parametrize("lost", ["log-*", "identity"])
 def test_damaged_folder_advises_a_restore_that_keeps_its_files(project: Project, lost) -> None:

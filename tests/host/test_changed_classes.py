@@ -188,6 +188,7 @@ def test_keys_that_differ_only_in_a_renamed_field_reach_the_migration(upgrade) -
     assert shown == "{Key(b=1): 'x', Key(b=2): 'y'}"
 
 
+@pytest.mark.long
 def test_members_of_enums_keep_their_names(upgrade) -> None:
     def enums(names: str) -> str:
         kinds = {"Plain": "Enum", "Number": "IntEnum", "Bits": "Flag"}
@@ -249,6 +250,7 @@ def test_cycles_shared_objects_and_own_formats_stay(upgrade) -> None:
     assert upgrade(old, data, new, shown) == (True, "own")
 
 
+@pytest.mark.long
 @pytest.mark.heavy
 def test_model_keeps_extra_values_and_gets_new_private_attributes(upgrade) -> None:
     old = "class Item(pydantic.BaseModel, extra='allow'): name: str"

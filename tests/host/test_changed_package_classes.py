@@ -64,6 +64,7 @@ def test_patch_release_with_a_changed_class_needs_an_upgrade(hosts: Cluster, tea
     assert [call(it, "show") for it in hosts.addresses] == [FILLED] * 3
 
 
+@pytest.mark.long_after(1)
 @pytest.mark.parametrize(
     ("version", "name"), [("1.0.1", None), ("1.0.1", CART), ("1.1.0", CART)], ids=str
 )

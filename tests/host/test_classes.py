@@ -164,7 +164,7 @@ def test_ready_made_class_is_added_without_the_other_sources(site: Classes) -> N
 
 
 @pytest.mark.parametrize("new", ["chat.Channel", "rooms.live.Room", "rooms.live.Channel"])
-@pytest.mark.long_after(1)
+@pytest.mark.long
 def test_renamed_class_keeps_objects_timers_parked_calls_and_proxies(site: Classes, new) -> None:
     site.host_room()
     module, _, name = new.rpartition(".")
@@ -190,6 +190,7 @@ def test_renamed_class_keeps_objects_timers_parked_calls_and_proxies(site: Class
     assert site.json("call", "texts") == {"returned": []}
 
 
+@pytest.mark.long
 def test_former_name_is_kept_until_it_is_given_up(site: Classes) -> None:
     site.host_room()
     site.write("dev", ROOM.replace("Room", "Channel") + CART.replace("Cart", "Room"), "chat.py")
@@ -200,6 +201,7 @@ def test_former_name_is_kept_until_it_is_given_up(site: Classes) -> None:
     assert site.json("call", "add", "--class", "chat.Room") == {"returned": 1}
 
 
+@pytest.mark.long
 def test_last_class_goes_with_its_parked_calls_and_comes_back(site: Classes) -> None:
     site.host_room()
     with site.connect("chat.Room") as room, site.connect("chat.Room") as waiter:
@@ -258,7 +260,7 @@ def test_replica_restarts_with_any_name_of_a_renamed_class(site: Classes) -> Non
 
 
 @pytest.mark.parametrize("first", [COUNTER, "chat.Room"])
-@pytest.mark.long_after(1)
+@pytest.mark.long
 def test_restore_adds_classes_and_keeps_the_default_class(site: Classes, first: str) -> None:
     for where in (0, 1):
         site.write(where, ROOM, "chat.py")
@@ -278,6 +280,7 @@ def test_restore_adds_classes_and_keeps_the_default_class(site: Classes, first: 
         site.start(1)
 
 
+@pytest.mark.long
 def test_classes_are_listed_and_their_source_is_written(site: Classes) -> None:
     site.host_room()
     site.write("dev", ROOM.replace("Room", "Channel"), "chat.py")

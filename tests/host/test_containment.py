@@ -174,7 +174,7 @@ def test_timer_runs_with_arguments_that_cannot_be_pickled(office):
     office.compare()
 
 
-@pytest.mark.long_after(2)
+@pytest.mark.long
 @pytest.mark.parametrize("method", ["pop_and_fail", "fail"])
 @pytest.mark.parametrize("argument", ["error", "chart", "function"])
 def test_failed_timer_is_discarded_if_its_arguments_cannot_be_saved(office, argument, method):
@@ -342,6 +342,7 @@ def test_memory_error_of_a_raise_statement_reaches_the_caller(office):
         office.report().render("pretend")
 
 
+@pytest.mark.long
 def test_calls_run_between_due_timers(office):
     office.open(SHORT, size=1)
     reports, when = [office.report(str(name)) for name in range(10)], time.time() + 1

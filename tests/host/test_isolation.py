@@ -65,7 +65,7 @@ def generate(name: str) -> tuple[int, str]:
 
 
 @pytest.mark.parametrize("name", ["hashlib", "linecache", "sitecustomize", "concoord/__init__"])
-@pytest.mark.long_after(1)
+@pytest.mark.long
 def test_current_folder_replaces_no_installed_module(folder: Path, name: str) -> None:
     file = folder / f"{name}.py"
     file.parent.mkdir(exist_ok=True)

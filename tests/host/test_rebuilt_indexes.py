@@ -104,6 +104,7 @@ def test_search_that_might_miss_rows_is_refused_while_the_rebuild_fails(cluster)
     check_rebuilt(cluster)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1])
 def test_upgrade_counts_the_spellings_of_a_unique_reference_as_one(cluster, tmp_path):
     cluster.restart()

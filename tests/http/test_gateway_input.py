@@ -286,6 +286,7 @@ def test_calls_and_streams_have_safe_integers_on_request(api: Api, query: str) -
     assert problem["exception"]["args"] == [SAFE]
 
 
+@pytest.mark.long
 def test_every_route_and_command_has_safe_integers_on_request(api: Api, cluster: Cluster) -> None:
     assert cluster.run("upgrade", JOBS, "-b", cluster.bootstrap, folder=CLASSES).returncode == 0
     api.ask("POST", "call/AtomicReference/set?name=ids", [LARGE])

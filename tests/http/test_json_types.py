@@ -417,6 +417,7 @@ def test_command_converts_and_python_clients_are_not_checked(
         assert types.show_int("five") == "'five'"
 
 
+@pytest.mark.long
 def test_upgrade_changes_the_conversion_together_with_the_code(dev: Dev) -> None:
     """It comes last, since it changes the classes. `concoord dev` upgrades when a file changes."""
     source = dev.folder / "annotated.py"

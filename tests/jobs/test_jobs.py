@@ -419,6 +419,7 @@ def test_asyncio_runs_both_kinds_of_tasks_and_hands_jobs_back(cluster):
     asyncio.run(main())
 
 
+@pytest.mark.long
 def test_job_of_a_killed_worker_moves_on_in_time(cluster, jobs, spawn):
     handle, first = jobs.start("dialogue"), spawn()
     first.stdin.write("one\n")
