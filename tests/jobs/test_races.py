@@ -90,10 +90,16 @@ def test_retry_after_a_time_out_has_the_whole_time_again(jobs, local, either):
 def test_winner_is_stored_and_the_loser_begins_no_further_step(jobs, either):
     calls = []
     has_lost = threading.Event()
+    has_race_ended = threading.Event()
+
+    def outlast_the_race(job):
+        # A thread that stops at once may end its step before the race has listed its losers.
+        calls.append("slow")
+        return hang(job) if isinstance(job, AsyncJob) else hang(job) and has_race_ended.wait(30)
 
     async def slow(job):
         try:
-            await done(job.step("get", lambda: calls.append("slow") or hang(job)))
+            await done(job.step("get", outlast_the_race, job))
         finally:
             try:
                 await done(job.step("next", calls.append, "next"))
@@ -107,6 +113,7 @@ def test_winner_is_stored_and_the_loser_begins_no_further_step(jobs, either):
 
     async def task(job):
         won = await done(job.race("r", a=lambda: either(slow)(job), b=lambda: either(fast)(job)))
+        has_race_ended.set()
         assert has_lost.wait(30)
         await done(job.sleep("nap"))
         return won
