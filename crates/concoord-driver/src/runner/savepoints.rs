@@ -82,7 +82,7 @@ impl Savepoints {
         self.0.with(|state| state.stack.len())
     }
 
-    /// Whether the only open savepoint is that of a [group](Owner::Group).
+    /// Whether a [group's savepoint](Owner::Group) is the only open savepoint.
     pub(crate) fn is_in_group(&self) -> bool {
         self.0.with(|state| matches!(&*state.stack, [Savepoint { owner: Owner::Group, .. }]))
     }

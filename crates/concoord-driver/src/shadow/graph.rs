@@ -207,8 +207,8 @@ impl Graph {
         Visit::at(&mut self.visits, ROOT).walk = self.walk;
     }
 
-    /// Reaches the parts of a node, and adds those that the walk has yet to visit to `pending`.
-    /// `on_key` gets each part that is hashed, unless it is a text.
+    /// Marks the parts of a node as reached. Each part that the walk must still visit goes into
+    /// `pending`. `on_key` gets each key of a dict and each element of a set, except texts.
     pub(super) fn reach_parts(
         &mut self,
         place: Place,
