@@ -218,7 +218,7 @@ impl Connection {
     }
 
     /// Sends the results of steps that have all ended. It reports no slow step: only replicas that
-    /// each run a call need to agree on those.
+    /// each run a call must agree on which steps were slow.
     pub(super) fn answer(
         &mut self,
         py: Python<'_>,
